@@ -24,7 +24,7 @@ const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
     url.parse::<database::ConnectionString>()?;
     let migrations = [outbox::migrations(name), inbox::migrations()].concat();
-    let client = outbox::connect_to_primary(url).await?;
+    let client = outbox::internal::connect_for_command(url).await?;
     let schema = outbox::internal::own_schema(&client, url).await?;
     Ok(outbox::install(&client, &migrations, schema.as_deref()).await?)
 }

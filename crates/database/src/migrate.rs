@@ -158,7 +158,7 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
     let deadline = Instant::now() + MAX_WAIT;
     let mut last_logged = String::new();
     loop {
-        let why = match missing(&db, migrations).await {
+        let why = match crate::with_timeout(missing(&db, migrations)).await {
             Ok(missing) if missing.is_empty() => return Ok(db.close().await?),
             Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
             Err(error) => error.to_string(),

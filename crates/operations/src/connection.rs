@@ -1,5 +1,7 @@
 //! Selects and connects to the databases that the operator's commands work on.
 
+use std::time::Duration;
+
 use database::ConnectionString;
 use outbox::shared::{Schemas, matching_schemas};
 use tokio_postgres::{Client, Transaction};
@@ -123,10 +125,16 @@ pub(crate) async fn begin_search(client: &mut Client) -> Result<Transaction<'_>>
 
 /// Connects to Postgres, with a connect timeout of five seconds.
 pub async fn connect(url: &str) -> Result<Client> {
-    let (client, connection) = outbox::connect_to(url, |config| {
-        config.connect_timeout(std::time::Duration::from_secs(5)).application_name("brew");
-    })
-    .await?;
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+    const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+    #[expect(clippy::disallowed_methods, reason = "a released function; the console limits each read itself")]
+    let log_in = outbox::connect_to(url, |config| {
+        config.connect_timeout(CONNECT_TIMEOUT).application_name("brew");
+    });
+    let (client, connection) = tokio::time::timeout(LOGIN_TIMEOUT, log_in)
+        .await
+        .map_err(|_| outbox::Error::Silent(LOGIN_TIMEOUT))??;
     // The task's result can be ignored: if the connection fails, the client's next query returns an error.
     tokio::spawn(connection);
     Ok(client)

@@ -6,7 +6,9 @@ use time::OffsetDateTime;
 use tokio_postgres::{Client, types::Type};
 
 use crate::{
-    Claim, Error, Leader, Mode, NewEvent, Progress, Session, StartedStream, StreamStart, StreamStatus,
+    Claim, Error, Leader, Mode, NewEvent, Progress, Session, SessionOptions, StartedStream, StreamStart,
+    StreamStatus,
+    connection::{Primary, RELAY},
     install::{applied_migrations, drift::OUTBOX},
     lane::to_micros,
 };
@@ -295,4 +297,28 @@ pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
         _ => None,
     };
     Ok(drift.iter().filter(|one| one.is_missing()).filter_map(|one| name(&one.object)).collect())
+}
+
+/// Connects to the primary server with the timeouts that a relay uses. The connection ends when the client is dropped.
+/// Its queries have no time limit.
+///
+/// # Errors
+/// Returns an error if the URL is invalid, or the server is unreachable, read-only or older than Postgres 14.
+pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
+    connect_unwatched(Primary::for_session(options, RELAY)).await
+}
+
+/// Connects to the first server in `url` that accepts writes. The client is meant for [`install`](crate::install()).
+///
+/// # Errors
+/// Returns the same errors as [`connect`].
+pub async fn connect_to_primary(url: &str) -> Result<Client, Error> {
+    connect_unwatched(Primary::for_command(url)).await
+}
+
+/// A watched connection supports neither `Client::cancel_token` nor `Client::copy_in`, which a caller may use.
+async fn connect_unwatched(primary: Primary) -> Result<Client, Error> {
+    let (client, connection) = primary.open_unwatched().await?;
+    tokio::spawn(connection);
+    Ok(client)
 }

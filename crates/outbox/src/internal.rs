@@ -7,7 +7,9 @@ pub use crate::{
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
     cdc::mode::stays_polling,
-    connection::{allow_silence, connect_as, limit_silence, own_schema},
+    connection::{
+        allow_silence, connect_as, connect_for_command, connect_for_relay, limit_silence, own_schema,
+    },
     install::{
         drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
         install_sql_for_url,

@@ -51,7 +51,7 @@ pub use cdc::{
 };
 pub use claim::{Blocked, Claim, PendingRow, Settlement};
 pub use compat::*;
-pub use connection::{connect, connect_to, connect_to_primary, is_direct};
+pub use connection::{connect_to, is_direct};
 pub use database::Decider;
 pub use install::{
     adopt, grant_roles_sql, hidden_tables, install, install_sql,

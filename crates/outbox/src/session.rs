@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Error as DbError, Row};
 use crate::{
     Error,
     claim::{Fairness, Observation, Watermarks},
-    connection::{configure_session, connect},
+    connection::{configure_session, connect_for_relay},
     shared::{self, LOCK_TIMEOUT_SQL, Sequence},
     statements::Statements,
 };
@@ -99,7 +99,7 @@ impl Session {
     /// # Errors
     /// Returns an error if the URL is invalid, the server is unreachable, or the outbox has not been migrated.
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
-        Self::prepare(connect(options).await?, options, false).await
+        Self::prepare(connect_for_relay(options).await?, options, false).await
     }
 
     /// Connects like [`Self::connect`], for a connection that several outboxes will use in turn.

@@ -56,6 +56,7 @@ pub(crate) async fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
 /// A session's TLS connector, or `None` with `sslmode=disable`. With TLS disabled, no connector is built, because
 /// building one always loads the system's CA certificates. Loading them takes tens of milliseconds and permanently uses
 /// 2 MB of memory.
+#[derive(Clone)]
 pub(crate) struct Connector(Option<MakeTlsConnector>);
 
 /// A [`Connector`] for one host.

@@ -3,20 +3,24 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use futures::{TryStreamExt, stream};
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 use serde::Deserialize;
 use tokio::sync::watch;
-use tokio_postgres::AsyncMessage;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, SessionOptions, connection};
+use crate::{
+    Error, SessionOptions,
+    connection::{self, Primary},
+};
 
 /// The LISTEN and NOTIFY channel. All outboxes of a database share it.
 const CHANNEL: &str = "brew_outbox";
 
 /// The minimum time between two NOTIFYs. They are rate-limited because each takes a server-wide lock when it commits.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The listener sends an empty query this often, because only a request reveals that its connection is lost.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How a writer wakes publishers.
 #[derive(Debug, Clone, Deserialize)]
@@ -82,16 +86,7 @@ pub async fn notify(
 /// # Errors
 /// Returns an error if the connection fails.
 pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> {
-    let (client, mut connection) = connection::connect_undriven(options, connection::RELAY).await?;
-    let mut messages = stream::poll_fn(move |context| connection.poll_message(context));
-    let receive = async {
-        while let Some(message) = messages.try_next().await? {
-            if matches!(message, AsyncMessage::Notification(_)) {
-                wake.wake();
-            }
-        }
-        Ok(())
-    };
+    let (client, receive) = Primary::for_session(options, connection::RELAY).open(wake.clone()).await?;
     let subscribe = async {
         if !connection::configure_session(&client, &format!("listen {CHANNEL}")).await? {
             tracing::warn!(
@@ -99,7 +94,10 @@ pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> 
             );
         }
         wake.wake();
-        std::future::pending().await
+        loop {
+            tokio::time::sleep(PING_INTERVAL).await;
+            client.batch_execute("").await?;
+        }
     };
     tokio::select! {
         end = receive => end,

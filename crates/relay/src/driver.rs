@@ -111,7 +111,7 @@ async fn apply_mode_setting(setup: &Config, setting_applied: &mut bool) -> Resul
     let decider = Decider { who: "publisher", why: "its settings" };
     if mode == PublishMode::Cdc {
         // Use a separate connection, because creating the replication slot waits for all open transactions.
-        let mut client = outbox::connect(&session).await?;
+        let mut client = outbox::internal::connect_for_relay(&session).await?;
         outbox::internal::limit_silence(&client, session.idle_in_transaction_timeout).await?;
         // First check that this role can read the WAL. If it cannot, the switch would stop the other replicas from
         // polling, and no replica would publish.

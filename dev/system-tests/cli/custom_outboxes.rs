@@ -113,7 +113,8 @@ async fn brewctl_suggests_adding_the_outbox_schema_to_a_database_url_that_lacks_
     // outboxes instead of this test's.
     let Some(server) = testkit::Server::if_any().await else { return };
     let database = server.database(Vec::new()).await;
-    let client = outbox::connect_to_primary(&format!("{}?schema=box", database.url)).await.unwrap();
+    let client =
+        outbox::internal::connect_for_command(&format!("{}?schema=box", database.url)).await.unwrap();
     outbox::install(&client, &outbox::migrations("loans"), Some("box")).await.unwrap();
     let error = brew("outbox status", &[("DATABASE_URL", &database.url)]).await.unwrap_err();
     assert!(error.contains("add ?schema=box to DATABASE_URL"), "{error}");
@@ -152,7 +153,9 @@ async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_th
 async fn of_option_takes_each_name_of_a_tenant_unless_two_tenants_share_it() {
     let database = testkit::database(Vec::new()).await;
     for (schema, name) in [("tenant_a", "default-tenant-a"), ("tenant_b", "copied"), ("tenant_c", "copied")] {
-        let client = outbox::connect_to_primary(&format!("{}?schema={schema}", database.url)).await.unwrap();
+        let client = outbox::internal::connect_for_command(&format!("{}?schema={schema}", database.url))
+            .await
+            .unwrap();
         outbox::install(&client, &outbox::migrations(name), Some(schema)).await.unwrap();
     }
     let url = format!("{}?schema=tenant_*", database.url);

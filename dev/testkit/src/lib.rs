@@ -38,7 +38,7 @@ pub use server::Server;
 pub use sessions::{session_options, settle_all};
 pub use span_docs::span_in_docs;
 pub use topics::{kafka, make_topic, progress_topic, read, topic, topic_on_two};
-pub use until::until;
+pub use until::{until, within};
 
 fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set: run the tests by `make test`"))

@@ -14,7 +14,7 @@ use tokio::{
         TcpListener, TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
-    sync::watch,
+    sync::{Notify, watch},
 };
 
 /// How the proxy treats the server's replies.
@@ -51,6 +51,7 @@ pub struct Proxy {
 struct Traffic {
     connections: AtomicUsize,
     reply_bytes: AtomicUsize,
+    lose_connections: Notify,
 }
 
 impl Proxy {
@@ -107,6 +108,11 @@ impl Proxy {
     /// not affected.
     pub fn hold(&self, first: fn(&[u8]) -> bool) {
         self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first, ..*holds });
+    }
+
+    /// Closes the open connections to the server, but keeps accepting their clients' data. New connections work.
+    pub fn lose_connections(&self) {
+        self.traffic.lose_connections.notify_waiters();
     }
 
     /// Closes every connection that sends a request for which `refused` returns true.
@@ -168,18 +174,24 @@ async fn serve_connection(
         return;
     };
     let Ok(server) = TcpStream::connect(server).await else { return };
-    let (from_client, to_client) = client.into_split();
+    let (mut from_client, mut to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     let has_held = AtomicBool::new(false);
-    tokio::join!(
-        forward_requests(from_client, to_server, held.clone(), &has_held),
-        forward_replies(from_server, to_client, mode, held, &has_held, &traffic)
-    );
+    let requests = forward_requests(&mut from_client, to_server, held.clone(), &has_held);
+    let replies = async {
+        forward_replies(from_server, &mut to_client, mode, held, &has_held, &traffic).await;
+        let _client_may_be_gone = to_client.shutdown().await;
+    };
+    tokio::select! {
+        _ = async { tokio::join!(requests, replies) } => return,
+        () = traffic.lose_connections.notified() => {}
+    }
+    let _until_the_client_leaves = tokio::io::copy(&mut from_client, &mut tokio::io::sink()).await;
 }
 
 /// Forwards requests to the server. Sets `has_held` when it delays a request, so that replies are delayed too.
 async fn forward_requests(
-    mut from: OwnedReadHalf,
+    from: &mut OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut held: watch::Receiver<Holds>,
     has_held: &AtomicBool,
@@ -215,7 +227,7 @@ fn is_held(holds: Holds, opened_at: u64) -> bool {
 
 async fn forward_replies(
     mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
+    to: &mut OwnedWriteHalf,
     mode: watch::Receiver<Replies>,
     mut held: watch::Receiver<Holds>,
     has_held: &AtomicBool,

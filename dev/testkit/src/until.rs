@@ -10,13 +10,21 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// # Panics
 /// Panics if there is no value within a minute. The message includes `what`.
-pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn until<T>(what: &str, condition: impl AsyncFnMut() -> Option<T>) -> T {
+    within(DEADLINE, what, condition).await
+}
+
+/// Like [`until`], for a condition that the manual promises within `limit`.
+///
+/// # Panics
+/// Panics if there is no value within `limit`.
+pub async fn within<T>(limit: Duration, what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(started.elapsed() < DEADLINE, "waited {DEADLINE:?} for: {what}");
+        assert!(started.elapsed() < limit, "waited {limit:?} for: {what}");
         // Most conditions open a connection or run a program. Polling them often would keep a core busy.
         tokio::time::sleep((started.elapsed() / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }

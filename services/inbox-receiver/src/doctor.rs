@@ -54,7 +54,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
 
 /// Fails if the inbox is missing, or if this login lacks a grant.
 pub(crate) async fn connect_to_inbox(settings: &Settings) -> anyhow::Result<Client> {
-    let client = outbox::connect_to_primary(settings.database.url.expose_secret())
+    let client = outbox::internal::connect_for_command(settings.database.url.expose_secret())
         .await
         .context("check DATABASE_URL")?;
     let found =

@@ -153,7 +153,7 @@ async fn migrate_source(
     options: &MigrateOptions,
 ) -> Result<Vec<String>, outbox::Error> {
     let url = settings.direct_session(source).url;
-    let mut client = outbox::connect_to_primary(&url).await?;
+    let mut client = outbox::internal::connect_for_command(&url).await?;
     if !options.no_outbox {
         warn_of_hidden_tables(&client, source).await?;
     }
@@ -271,8 +271,10 @@ pub async fn await_schema(settings: Settings) -> Result<(), Error> {
     for source in settings.sources.values().filter(|source| !source.is_pattern()) {
         let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
         loop {
-            let query =
-                async { outbox::missing_migrations(&outbox::connect(&session).await?, &migrations).await };
+            let query = async {
+                outbox::missing_migrations(&outbox::internal::connect_for_relay(&session).await?, &migrations)
+                    .await
+            };
             let why = match query.await {
                 Ok(missing) if missing.is_empty() => break,
                 Ok(missing) => format!("missing migrations: {}", missing.join(", ")),

@@ -147,7 +147,7 @@ impl SourceSettings {
             return Ok(vec![(name.to_owned(), self.clone())]);
         };
         let source = self.relay_source(name);
-        let client = outbox::connect_to_primary(&source.direct_url).await?;
+        let client = outbox::internal::connect_for_command(&source.direct_url).await?;
         let schemas = matching_schemas(&client, &pattern, which).await?;
         let outbox = |schema: String| {
             let Source { name, url, direct_url, .. } = source.tenant(&schema).ok()?;

@@ -26,7 +26,7 @@ pub async fn setup_cdc(settings: Settings, check: bool, remove: bool) -> Result<
 }
 
 async fn setup(name: &str, options: &SessionOptions, check: bool, remove: bool) -> Result<(), outbox::Error> {
-    let client = outbox::connect(options).await?;
+    let client = outbox::internal::connect_for_relay(options).await?;
     if remove {
         let existed = outbox::remove_stream(&client).await?;
         let outcome = if existed { "removed" } else { "there was nothing to remove" };

@@ -67,6 +67,8 @@ pub struct Leader {
     options: SessionOptions,
     /// The prepared query `publication_version.sql`, and its result when the stream started.
     publication: Option<(Statement, String)>,
+    /// Empty until the stream has started.
+    slot_name: String,
 }
 
 impl Leader {
@@ -85,7 +87,13 @@ impl Leader {
         // pending rows.
         configure_session(&client, "set synchronous_commit = local").await?;
         slot::detect_client_disconnect(&client).await;
-        Ok(Self { client, _connection: driver, options: options.clone(), publication: None })
+        Ok(Self {
+            client,
+            _connection: driver,
+            options: options.clone(),
+            publication: None,
+            slot_name: String::new(),
+        })
     }
 
     /// Tries to take the CDC leader lock, which lasts as long as the session. Do not call this again after it has
@@ -136,6 +144,7 @@ impl Leader {
         self.publication = Some((query, version));
         let mut setup = check_stream(&self.client).await?;
         setup.usable()?;
+        self.slot_name.clone_from(&setup.slot_name);
 
         // 2. Take over the slot by terminating the session that uses it. A previous leader may still send the rows that
         //    it has read, which only causes duplicates.
@@ -287,6 +296,16 @@ impl Leader {
     pub async fn emit_heartbeat(&self) -> Result<(), Error> {
         self.client.execute("select pg_logical_emit_message(false, 'brew_outbox', '')", &[]).await?;
         Ok(())
+    }
+
+    /// Fails if Postgres has ended the replication stream. The replication connection would not notice that behind a
+    /// proxy which keeps it open.
+    #[doc(hidden)]
+    pub async fn check_slot_is_read(&self) -> Result<(), Error> {
+        match slot::state(&self.client, &self.slot_name).await? {
+            SlotState::Usable { active_pid: Some(_), .. } => Ok(()),
+            _ => Err(Error::StreamEnded),
+        }
     }
 
     /// Returns the shards to the polling publishers, and drops the slot so that it retains no WAL. Returns false if

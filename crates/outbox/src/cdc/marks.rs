@@ -11,8 +11,8 @@ use super::Change;
 use crate::{
     Error, SessionOptions,
     claim::{RowKey, update_rows},
-    connect,
     connection::configure_session,
+    connection::connect_for_relay,
     statements::Query,
 };
 
@@ -67,7 +67,7 @@ impl Marks {
     /// # Errors
     /// Returns the same errors as [`connect`].
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
-        let client = connect(options).await?;
+        let client = connect_for_relay(options).await?;
         // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows. The crash also
         // undoes that transaction's update of `marked_lsn`, the LSN at which the stream resumes. The rows are therefore
         // sent again, which only causes duplicates.

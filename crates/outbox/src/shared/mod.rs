@@ -6,7 +6,10 @@ mod sequences;
 
 use tokio_postgres::Client;
 
-use crate::{Error, SessionOptions, connection::configure_session};
+use crate::{
+    Error, SessionOptions,
+    connection::{configure_session, connect_for_relay},
+};
 pub use crate::{
     cdc::is_polling,
     replicas::{announce_replica, observe_replicas, withdraw_replica},
@@ -23,7 +26,7 @@ pub(crate) const LOCK_TIMEOUT_SQL: &str = "lock_timeout = '1s'";
 /// # Errors
 /// Returns the same errors as [`connect`](crate::connect).
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
-    let client = crate::connect(options).await?;
+    let client = connect_for_relay(options).await?;
     configure_session(&client, &format!("set {LOCK_TIMEOUT_SQL}")).await?;
     Ok(client)
 }

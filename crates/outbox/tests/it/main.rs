@@ -20,4 +20,5 @@ mod sequence;
 mod slot;
 mod tls;
 mod wake;
+mod watchdog;
 mod writers;

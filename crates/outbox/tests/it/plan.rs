@@ -243,7 +243,8 @@ async fn poll_of_a_standby_publisher_does_not_read_rows_that_another_publisher_h
 #[tokio::test]
 async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     let database = testkit::database(migrations("shop")).await;
-    let connect = async || outbox::connect(&session_options(&database.url)).await.unwrap();
+    let connect =
+        async || outbox::internal::connect_for_relay(&session_options(&database.url)).await.unwrap();
     let client = connect().await;
     fill(&client, 50_000).await;
     let publish = "update outbox set published_at = clock_timestamp();

@@ -45,6 +45,7 @@ async fn database_clients_find_the_primary_in_a_multi_host_url_before_and_after_
     let (pool, options) = pool(&standby_first).await;
     database::migrate_at(&options, migrations("shop")).await.unwrap();
     pool.execute_unprepared(APPEND).await.unwrap();
+    #[expect(clippy::disallowed_methods, reason = "the function under test")]
     let (operator, connection) = outbox::connect_to(&standby_first, |_| {}).await.unwrap();
     tokio::spawn(connection);
     operator.batch_execute(APPEND).await.unwrap();

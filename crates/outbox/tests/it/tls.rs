@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use outbox::{Leader, StreamStart, connect, migrations, setup_stream};
+use outbox::{Leader, StreamStart, internal::connect_for_relay as connect, migrations, setup_stream};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use testkit::{Server, TestDatabase, session_options};
 use tokio_postgres::Client;

@@ -90,6 +90,7 @@ impl Stream<'_> {
         if state.heartbeat_at.elapsed() > HEARTBEAT_INTERVAL {
             state.heartbeat_at = Instant::now();
             leader.emit_heartbeat().await?;
+            leader.check_slot_is_read().await?;
         }
         let is_stuck = state.polled_at.elapsed() > POLL_INTERVAL && self.has_stuck_row(state).await?;
         if status.paused

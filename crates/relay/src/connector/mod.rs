@@ -47,7 +47,7 @@ pub(crate) async fn await_takeover(setup: &Config, connector: &Connector) {
 
 async fn try_takeover(setup: &Config, connector: &Connector) -> Result<(), outbox::Error> {
     let session = setup.options.direct_session(&setup.source);
-    let mut client = outbox::connect(&session).await?;
+    let mut client = outbox::internal::connect_for_relay(&session).await?;
     let schema = own_schema(&client, &session.url).await?;
     let migrations = outbox::migrations(&connector.outbox_name);
     take_over(&mut client, &connector.definition, &migrations, schema.as_deref()).await

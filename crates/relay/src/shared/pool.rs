@@ -155,7 +155,11 @@ impl Pool<Client> {
     /// Borrows a connection to the outbox that is specified in `options`.
     pub(crate) async fn client(&self, options: &SessionOptions) -> Result<BorrowedClient<'_>, Error> {
         let connect = async {
-            if self.is_shared { shared::connect(options).await } else { outbox::connect(options).await }
+            if self.is_shared {
+                shared::connect(options).await
+            } else {
+                outbox::internal::connect_for_relay(options).await
+            }
         };
         let (client, lease) = self.borrow(schema_of(&options.url).as_deref(), connect).await?;
         Ok(BorrowedClient { client, lease, pool: self })

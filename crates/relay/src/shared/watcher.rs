@@ -74,7 +74,7 @@ impl Watcher {
         }
         let client = match kept.take().filter(|client| !client.is_closed()) {
             Some(client) => client,
-            None => outbox::connect(options).await?,
+            None => outbox::internal::connect_for_relay(options).await?,
         };
         let sequences: Vec<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
         let limit = options.connect_timeout;

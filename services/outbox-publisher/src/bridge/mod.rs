@@ -152,7 +152,7 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     let read = tokio::task::spawn_blocking(move || file.as_deref().map(Connector::read).transpose());
     let connector = read.await.map_err(|error| Refusal(error.to_string()))??;
     let url = settings.direct_session(source).url;
-    let mut client = outbox::connect_to_primary(&url).await?;
+    let mut client = outbox::internal::connect_for_command(&url).await?;
     let table = match (&options.table, &connector) {
         (None, Some(connector)) => tables::only_captured(&client, connector).await?,
         (table, _) => table.clone().unwrap_or_default(),

@@ -21,4 +21,5 @@ mod fault_sequence;
 mod frozen_publisher;
 mod replicas;
 mod session_locks;
+mod silence;
 mod support;

@@ -149,7 +149,7 @@ async fn migrate_grants_a_publisher_role_the_privileges_that_doctor_misses() {
     let refusal = run(&url_of("owner"), "migrate --publisher-role nobody_has_this_name").await.unwrap_err();
     assert!(refusal.contains("--publisher-role: the role"), "{refusal}");
 
-    let mut publisher = outbox::connect_to_primary(&url_of("publisher")).await.unwrap();
+    let mut publisher = outbox::internal::connect_for_command(&url_of("publisher")).await.unwrap();
     assert_eq!(outbox::maintain_partitions(&mut publisher, MAINTENANCE).await.unwrap().made.len(), 1);
 }
 
