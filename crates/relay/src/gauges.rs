@@ -11,6 +11,7 @@ use opentelemetry::{KeyValue, metrics::Gauge};
 use outbox::internal::{WaitingTopic, store_kafka_problem, waiting_topics};
 use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
+use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
 
 use crate::Config;
@@ -24,6 +25,8 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// limits the load on Postgres when the check is slow. The check keeps getting slower while another session's old
 /// snapshot prevents vacuuming. Only the faster of the last two checks counts, because one may have waited for a lock.
 const STATUS_WAIT_FACTOR: u32 = 20;
+/// The gauges are stale once their update is this late.
+const STALE_AFTER: Duration = Duration::from_secs(30);
 
 const STATUS_GAUGES: [&catalogue::Metric; 5] = [
     &catalogue::OUTBOX_PENDING,
@@ -37,10 +40,33 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 ///
 /// Reports the relay as not ready while the broker refuses writes to a topic. The relay is also not ready if a row that
 /// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the
-/// outbox is locked, the gauges keep their last values, and the workers report the failure.
+/// outbox is locked, the gauges keep their last values. The relay is not ready once they are stale, because no alert on
+/// them could fire.
 pub(crate) async fn record_status(setup: &Config) -> Infallible {
+    let (next_update, due) = watch::channel(Instant::now());
+    tokio::select! {
+        never = update_gauges(setup, &next_update) => never,
+        never = report_stale_gauges(setup, due) => never,
+    }
+}
+
+async fn report_stale_gauges(setup: &Config, mut due: watch::Receiver<Instant>) -> Infallible {
+    let [.., part] = health_parts(setup);
+    loop {
+        let stale_at = *due.borrow_and_update() + STALE_AFTER;
+        if tokio::time::timeout_at(stale_at.into(), due.changed()).await.is_err() {
+            setup.health.not_ready(&part, "stale, because the outbox's status cannot be read");
+            let _never_closed = due.changed().await;
+            setup.health.forget(&part);
+        }
+    }
+}
+
+/// After each successful update, sends the time of the next one to `next_update`.
+async fn update_gauges(setup: &Config, next_update: &watch::Sender<Instant>) -> Infallible {
     let Config { source, health, .. } = setup;
-    let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));
+    let session = setup.options.direct_session(source);
+    let [schema_part, topics_part, _] = health_parts(setup);
     let mut kafka_problem = setup.kafka_problem.subscribe();
     let mut previous_duration = Duration::ZERO;
     loop {
@@ -79,7 +105,9 @@ pub(crate) async fn record_status(setup: &Config) -> Infallible {
                 queue_usage,
             ])
         };
-        let duration = match found.await {
+        let found = found.await;
+        let is_updated = found.is_ok();
+        let duration = match found {
             Ok(values) => {
                 record(setup, values);
                 borrowed_at.map_or(Duration::ZERO, |at| at.elapsed())
@@ -90,9 +118,14 @@ pub(crate) async fn record_status(setup: &Config) -> Infallible {
                 Duration::ZERO
             }
         };
-        let wait = MIN_STATUS_WAIT.max(duration.min(previous_duration) * STATUS_WAIT_FACTOR);
+
+        let wait =
+            setup.round_wait(MIN_STATUS_WAIT.max(duration.min(previous_duration) * STATUS_WAIT_FACTOR));
         previous_duration = duration;
-        tokio::time::sleep(setup.round_wait(wait)).await;
+        if is_updated {
+            next_update.send_replace(Instant::now() + wait);
+        }
+        tokio::time::sleep(wait).await;
     }
 }
 
@@ -124,8 +157,8 @@ pub(crate) fn clear(setup: &Config) {
     crate::timers::clear(setup);
 }
 
-fn health_parts(setup: &Config) -> [String; 2] {
-    ["schema", "topics"].map(|part| format!("{part} of {}", setup.source.name))
+fn health_parts(setup: &Config) -> [String; 3] {
+    ["schema", "topics", "gauges"].map(|part| format!("{part} of {}", setup.source.name))
 }
 
 /// Records `values`, which are in the order of [`STATUS_GAUGES`].

@@ -2,7 +2,7 @@
 
 use testkit::{Service, free_address, http_get, until};
 
-use crate::common::{PROGRAM, terminate};
+use crate::common::{PROGRAM, Stage, terminate};
 
 /// Also checks two series in `/metrics`: the number of failed records per topic, and the usage of the `NOTIFY` queue.
 #[tokio::test]
@@ -55,4 +55,23 @@ async fn an_idle_publisher_is_ready_only_after_a_broker_responds() {
         .await;
         terminate(publisher).await;
     }
+}
+
+#[tokio::test]
+async fn stale_gauges_fail_readiness() {
+    let stage = Stage::cdc(testkit::kafka()).await;
+    let admin = free_address();
+    let _publisher = stage.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
+    let await_readiness = async |text: &str| {
+        until(text, async || http_get(&admin, "/readyz").await.filter(|response| response.contains(text)))
+            .await
+    };
+    await_readiness("200 OK").await;
+
+    let client = stage.database.client().await;
+    client.batch_execute("begin; lock table outbox_blocked").await.unwrap();
+    await_readiness("gauges of shop: stale").await;
+
+    client.batch_execute("rollback").await.unwrap();
+    await_readiness("200 OK").await;
 }
