@@ -168,8 +168,10 @@ impl KafkaOptions {
     }
 
     pub(crate) fn client(&self, client_id: &str) -> ClientConfig {
-        let mut config = ClientConfig::new();
+        // If librdkafka initialized OpenSSL, an exit would free OpenSSL's state while librdkafka's threads use it.
+        openssl::init();
 
+        let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", parse_brokers(&self.brokers).as_ref().unwrap_or(&self.brokers))
             .set("client.id", client_id)

@@ -21,6 +21,7 @@ mod database_work;
 mod doctor;
 mod drift;
 mod exactly_once;
+mod exit;
 mod hardened;
 mod install;
 mod observability;

@@ -1,0 +1,39 @@
+//! How the publisher's process ends.
+
+use testkit::{Service, free_address, http_get, run_to_end, until};
+
+use crate::common::{PROGRAM, terminate};
+
+/// Uses OpenSSL after the exit handlers have run, as a thread of librdkafka occasionally does.
+const LATE_OPENSSL_USER: &str = "
+    #include <stdlib.h>
+    int OPENSSL_init_crypto(unsigned long long options, const void *settings);
+    __attribute__((destructor)) static void use_openssl(void) { if (!OPENSSL_init_crypto(0, NULL)) abort(); }";
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn openssl_stays_usable_while_the_process_exits() {
+    let folder = tempfile::tempdir().unwrap();
+    let source = format!("{}/late.c", folder.path().display());
+    let library = format!("{source}.so");
+    std::fs::write(&source, LATE_OPENSSL_USER).unwrap();
+    let compiled = run_to_end("cc", &["-shared", "-fPIC", "-o", &library, &source, "-lcrypto"], &[]).await;
+    assert!(compiled.status.success(), "{compiled:?}");
+
+    // With any other sslmode, the Postgres client could initialize OpenSSL first.
+    let url = format!("postgres://brew@{}/brew?sslmode=disable", free_address());
+    let admin = free_address();
+    let settings = [
+        ("DATABASE_URL", url.as_str()),
+        ("KAFKA_BROKERS", &free_address()),
+        ("BREW__ADMIN__ADDRESS", &admin),
+        ("BREW__RELAY__CONNECT_TIMEOUT_MS", "500"),
+        ("LD_PRELOAD", &library),
+    ];
+    let publisher = Service::start(PROGRAM, &[], &settings);
+    until("a Kafka client", async || {
+        http_get(&admin, "/readyz").await.filter(|text| text.contains("no broker"))
+    })
+    .await;
+    terminate(publisher).await;
+}
