@@ -1,9 +1,17 @@
 //! Turns SIGTERM and SIGINT into one cancellation token, which all long-running tasks of the process share.
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
+
+/// A forced exit comes at most this long before the end of the grace period.
+const MAX_MARGIN: Duration = Duration::from_secs(1);
+const LOG_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Returns a token that is cancelled at the first SIGTERM or SIGINT.
 ///
@@ -33,43 +41,59 @@ pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<Cancell
     listen(drains, Some(grace))
 }
 
-/// Exits the process shortly before `grace` has passed. The margin is one second or a fifth of `grace`, whichever is
-/// less. This uses an OS thread, because the deadline must also hold while tokio's runtime shuts down and waits for its
-/// blocking tasks.
-#[expect(clippy::disallowed_methods, reason = "ends a drain that is out of time, from outside the runtime")]
-fn exit_before(grace: Duration) {
-    // Flush the spans now, because a forced exit would skip the flush at the end of a normal shutdown.
-    std::thread::spawn(telemetry::flush_spans);
-    std::thread::spawn(move || {
-        let time_to_exit = (grace / 5).min(Duration::from_secs(1));
-        std::thread::sleep(grace - time_to_exit);
-        tracing::warn!("`drain_grace_ms` is running out; exiting and leaving unfinished work to be retried");
-        std::process::exit(0);
-    });
+/// The signals have their own thread and runtime, because a write to a full log pipe can block every other thread. The
+/// deadline must also hold while the main runtime shuts down and waits for its blocking tasks.
+fn listen(drains: bool, grace: Option<Duration>) -> std::io::Result<CancellationToken> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let signals = {
+        let _context = runtime.enter();
+        Signals { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? }
+    };
+
+    let token = CancellationToken::new();
+    let handle = signals.handle(drains, grace, token.clone());
+    thread::Builder::new().name("signals".to_owned()).spawn(move || runtime.block_on(handle))?;
+    Ok(token)
 }
 
-#[expect(clippy::disallowed_methods, reason = "exits a process that has nothing to drain")]
-fn listen(drains: bool, grace: Option<Duration>) -> std::io::Result<CancellationToken> {
-    let mut term = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let token = CancellationToken::new();
-    let cancel = token.clone();
-    tokio::spawn(async move {
+struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    #[expect(clippy::disallowed_methods, reason = "the process has nothing to drain, or no time left")]
+    async fn handle(mut self, drains: bool, grace: Option<Duration>, token: CancellationToken) {
         let signal = tokio::select! {
-            _ = term.recv() => "SIGTERM",
-            _ = interrupt.recv() => "interrupted",
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "interrupted",
         };
         if !drains {
             std::process::exit(143);
         }
-        tracing::info!("{signal}: draining");
-        if let Some(grace) = grace {
-            exit_before(grace);
+
+        let deadline = sleep(grace.map_or(Duration::MAX, |grace| grace - MAX_MARGIN.min(grace / 5)));
+        try_log(move || tracing::info!("{signal}: draining")).await;
+        token.cancel();
+        if grace.is_some() {
+            // A forced exit would skip the flush at the end of a normal shutdown.
+            thread::spawn(telemetry::flush_spans);
         }
-        cancel.cancel();
-        interrupt.recv().await;
-        tracing::warn!("interrupted again: exiting without draining");
-        std::process::abort();
-    });
-    Ok(token)
+
+        tokio::select! {
+            () = deadline => {
+                let message = "`drain_grace_ms` is running out; exiting and leaving unfinished work to be retried";
+                try_log(move || tracing::warn!("{message}")).await;
+                std::process::exit(0);
+            }
+            _ = self.interrupt.recv() => {
+                try_log(|| tracing::warn!("interrupted again: exiting without draining")).await;
+                std::process::abort();
+            }
+        }
+    }
+}
+
+async fn try_log(log: impl FnOnce() + Send + 'static) {
+    let _pipe_may_be_full = timeout(LOG_TIMEOUT, spawn_blocking(log)).await;
 }

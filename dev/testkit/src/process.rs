@@ -27,6 +27,15 @@ impl Service {
         Self(command(program, arguments, settings).stdout(Stdio::null()).spawn().unwrap())
     }
 
+    /// Like [`Self::start`] without arguments, but sends the program's log to `log`.
+    ///
+    /// # Panics
+    /// Panics if the program cannot be started.
+    #[must_use]
+    pub fn logging_to(log: impl Into<Stdio>, program: &str, settings: &[(&str, &str)]) -> Self {
+        Self(command(program, &[], settings).stdout(Stdio::null()).stderr(log).spawn().unwrap())
+    }
+
     /// Sends a signal.
     ///
     /// # Panics

@@ -117,7 +117,7 @@ impl Stage {
         publisher
     }
 
-    fn settings<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    pub(crate) fn settings<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let mut settings = vec![
             ("BREW__SOURCES__SHOP__URL", self.database.url.as_str()),
             ("BREW__KAFKA__BROKERS", self.kafka.brokers.as_str()),

@@ -1,8 +1,11 @@
 //! How the publisher's process ends.
 
-use testkit::{Service, free_address, http_get, run_to_end, until};
+use std::time::Duration;
 
-use crate::common::{PROGRAM, terminate};
+use testkit::{Service, free_address, http_get, run_to_end, until};
+use tokio::time::timeout;
+
+use crate::common::{PROGRAM, Stage, terminate};
 
 /// Uses OpenSSL after the exit handlers have run, as a thread of librdkafka occasionally does.
 const LATE_OPENSSL_USER: &str = "
@@ -36,4 +39,23 @@ async fn openssl_stays_usable_while_the_process_exits() {
     })
     .await;
     terminate(publisher).await;
+}
+
+#[tokio::test]
+async fn grace_period_holds_while_the_log_pipe_is_full() {
+    let stage = Stage::polling(testkit::kafka()).await;
+    let admin = free_address();
+    let settings = stage.settings(&[
+        ("BREW__ADMIN__ADDRESS", &admin),
+        ("BREW__DRAIN_GRACE_MS", "6000"),
+        ("RUST_LOG", "trace"),
+    ]);
+    let (_unread, pipe) = std::io::pipe().unwrap();
+    let publisher = Service::logging_to(pipe, PROGRAM, &settings);
+    until("logging to block", async || {
+        timeout(Duration::from_secs(2), http_get(&admin, "/livez")).await.err()
+    })
+    .await;
+
+    timeout(Duration::from_secs(6), terminate(publisher)).await.expect("an exit within the grace period");
 }
