@@ -1,9 +1,14 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
+use std::sync::LazyLock;
+
+use database::internal::with_incarnation;
+
 /// inbox-receiver ends a dead letter's reason with this text and the event's id in the inbox.
 pub const ID_IN_REASON: &str = "; inbox id ";
 /// The ending for a record without the configured id header. Its other headers could hold another event's id.
 pub const NO_ID_IN_REASON: &str = "; no inbox id";
 
 /// A query whose result changes whenever the inbox may have lost rows.
-pub const INCARNATION: &str = include_str!("../sql/incarnation.sql");
+pub static INCARNATION: LazyLock<String> =
+    LazyLock::new(|| with_incarnation(include_str!("../sql/incarnation.sql")));

@@ -12,10 +12,7 @@ select bound.low as stored_watermark,
        -- Sessions discard their watermarks when this value changes. It changes after a TRUNCATE, a Postgres restart, a
        -- failover or crash recovery. It also changes if the outbox or its database is created again. A publisher keeps
        -- its watermarks across connections, so it might not otherwise notice these events.
-       bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
-                     * 1000000)::bigint
-                  + 'outbox_id_seq'::regclass::oid::bigint
-                  + (select oid::bigint from pg_database where datname = current_database()) as generation,
+       bound.life + (:incarnation) + 'outbox_id_seq'::regclass::oid::bigint as generation,
        'outbox_id_seq'::regclass::oid as sequence_oid,
        sequence.last_value,
        newest.id as newest_id,

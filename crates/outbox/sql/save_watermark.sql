@@ -4,7 +4,4 @@
 update outbox_bound
    set low = $1
  where low < $1
-   and $2 = life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
-                     * 1000000)::bigint
-                + 'outbox_id_seq'::regclass::oid::bigint
-                + (select oid::bigint from pg_database where datname = current_database())
+   and $2 = life + (:incarnation) + 'outbox_id_seq'::regclass::oid::bigint

@@ -1,12 +1,18 @@
 //! The statements of a publisher's session, either prepared or sent as text.
 
-use std::pin::pin;
+use std::{pin::pin, sync::LazyLock};
 
+use database::internal::with_incarnation;
 use futures::TryStreamExt;
 use tokio_postgres::{
     Client, Error, Row, Statement,
     types::{ToSql, Type},
 };
+
+static OBSERVE_IDS: LazyLock<String> =
+    LazyLock::new(|| with_incarnation(include_str!("../sql/observe_ids.sql")));
+static SAVE_WATERMARK: LazyLock<String> =
+    LazyLock::new(|| with_incarnation(include_str!("../sql/save_watermark.sql")));
 
 /// A statement and the types of its parameters.
 pub(crate) struct Query {
@@ -113,11 +119,9 @@ impl Statements {
     pub(crate) async fn new(client: &Client, prepared: bool) -> Result<Self, Error> {
         let query = async |sql, types| Query::new(client, prepared, sql, types).await;
         Ok(Self {
-            observe_ids: query(include_str!("../sql/observe_ids.sql"), &[Type::INT8, Type::TIMESTAMPTZ])
-                .await?,
+            observe_ids: query(OBSERVE_IDS.as_str(), &[Type::INT8, Type::TIMESTAMPTZ]).await?,
             oldest_writer: query(include_str!("../sql/oldest_writer.sql"), &[]).await?,
-            save_watermark: query(include_str!("../sql/save_watermark.sql"), &[Type::INT8, Type::INT8])
-                .await?,
+            save_watermark: query(SAVE_WATERMARK.as_str(), &[Type::INT8, Type::INT8]).await?,
             poll: query(include_str!("../sql/poll.sql"), &[Type::INT8, Type::BOOL]).await?,
             lock_shards: query(
                 include_str!("../sql/lock_shards.sql"),

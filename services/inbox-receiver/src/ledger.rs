@@ -24,9 +24,9 @@ use tokio::{
 use uuid::Uuid;
 
 static LOOK_UP: LazyLock<String> =
-    LazyLock::new(|| include_str!("../sql/look_up.sql").replace(":incarnation", INCARNATION));
+    LazyLock::new(|| include_str!("../sql/look_up.sql").replace(":incarnation", &INCARNATION));
 static PROVE: LazyLock<String> =
-    LazyLock::new(|| include_str!("../sql/prove.sql").replace(":incarnation", INCARNATION));
+    LazyLock::new(|| include_str!("../sql/prove.sql").replace(":incarnation", &INCARNATION));
 const RELEASE: &str = "
     delete from dead_letter_waits
      where (consumer, topic, aggregate_id, partition, record_offset) = ($1, $2, $3, $4, $5)";

@@ -66,7 +66,7 @@ impl Losses {
         }
         let client = inbox.open().await?;
         client.batch_execute("begin; set local lock_timeout = '1s'").await?;
-        let incarnation: String = client.query_typed_one(INCARNATION, &[]).await?.try_get(0)?;
+        let incarnation: String = client.query_typed_one(&INCARNATION, &[]).await?.try_get(0)?;
         let committed = group.committed(&consumer.topics).await?.offsets;
         if incarnation != self.incarnation {
             self.incarnation = incarnation;

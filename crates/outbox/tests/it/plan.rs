@@ -39,7 +39,8 @@ async fn check_page_limits(client: &Client, state: &str) {
     let pending = pages(client, &format!("execute poll ({}, false)", watermark(client).await)).await;
     client.batch_execute(&format!("prepare oldest (bigint) as {OLDEST}")).await.unwrap();
     let oldest = pages(client, &format!("execute oldest ({})", watermark(client).await)).await;
-    client.batch_execute(&format!("prepare observe (bigint, timestamptz) as {OBSERVE}")).await.unwrap();
+    let observe = database::internal::with_incarnation(OBSERVE);
+    client.batch_execute(&format!("prepare observe (bigint, timestamptz) as {observe}")).await.unwrap();
     let observe = pages(client, "execute observe (1, now())").await;
     assert!(observe <= POLL_PAGES, "observing the ids touches {observe} pages when {state}");
     client.batch_execute("deallocate observe; deallocate poll; deallocate oldest; rollback").await.unwrap();
