@@ -5,6 +5,7 @@
 //! - [`shop`] has the coffee shop's typed payloads, ids and topics. They are also exported from the crate root.
 
 mod envelope;
+mod send_failure;
 pub mod shop;
 
 pub use envelope::{DecodeError, Envelope, EventId, OutboxId, Place, PlaceError, header};
@@ -20,4 +21,10 @@ pub use shop::{
 pub mod topic {
     pub use crate::envelope::topic::{PROGRESS_PARTITIONS, dead_letter, is_name, progress};
     pub use crate::shop::topic::{ALL, INVENTORY, ORDERS, PAYMENTS};
+}
+
+/// Items that only Brew's own crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::send_failure::*;
 }

@@ -1,7 +1,6 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
 pub use crate::{
-    advice::{NOT_AUTHORIZED, THROTTLED, fix_for},
     consumer::{
         backoff,
         keyed::{KeyedHandler, Restart, consume_keyed},

@@ -10,7 +10,6 @@
 //! * [`admin`] creates, checks and deletes topics.
 
 pub mod admin;
-mod advice;
 mod client_log;
 mod compat;
 mod consumer;

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use events::header;
+use events::{
+    header,
+    internal::{KafkaError, SendFailure},
+};
 use messaging::{DeadLetter, KafkaOptions, internal::topic_settings};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -91,24 +94,18 @@ impl Cause {
         }
     }
 
-    /// `outbox.last_error` holds only a message, so the cause is derived from the message's fixed beginning.
     fn of_row(reason: &str) -> Self {
-        let by_prefix = [
-            ("invalid topic name", Self::InvalidTopic),
-            ("record of ", Self::TooLarge),
-            ("refused by the broker", Self::RefusedByBroker),
-            ("the partition is not accepting writes", Self::PartitionUnavailable),
-            ("the row cannot be read", Self::UnreadableRow),
-            ("the bridge of ", Self::Bridge),
-            (
-                "topic ",
-                if reason.contains(" not authorized ") { Self::DeniedTopic } else { Self::MissingTopic },
-            ),
-        ];
-        by_prefix
-            .into_iter()
-            .find(|(prefix, _)| reason.starts_with(prefix))
-            .map_or(Self::Other, |(_, cause)| cause)
+        match SendFailure::parse(reason) {
+            SendFailure::InvalidTopic => Self::InvalidTopic,
+            SendFailure::MissingTopic => Self::MissingTopic,
+            SendFailure::DeniedTopic => Self::DeniedTopic,
+            SendFailure::TooLarge => Self::TooLarge,
+            SendFailure::UnreadableRow => Self::UnreadableRow,
+            SendFailure::UnmappedByBridge => Self::Bridge,
+            SendFailure::Record(_) => Self::RefusedByBroker,
+            SendFailure::Partition(_) => Self::PartitionUnavailable,
+            SendFailure::UnmappedByConnector | SendFailure::Client(_) => Self::Other,
+        }
     }
 
     fn of_dead_letter(letter: &DeadLetter) -> Self {
@@ -157,7 +154,12 @@ pub async fn add_limits(failures: &mut [Failure], kafka: &KafkaOptions) {
     for failure in failures {
         if failure.cause == Cause::TooLarge {
             failure.limit = Some("The limit is the publisher's kafka.max_message_bytes.".to_owned());
-        } else if failure.cause == Cause::RefusedByBroker && failure.reason.contains("large") {
+        } else if failure.cause == Cause::RefusedByBroker
+            && matches!(
+                KafkaError::parse(&failure.reason),
+                KafkaError::OverMessageLimit | KafkaError::OverSegmentSize
+            )
+        {
             if !by_topic.contains_key(&failure.topic) {
                 let settings = topic_settings(kafka, &failure.topic, LIMIT_TIMEOUT).await;
                 let value =

@@ -8,7 +8,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use messaging::{ProducerFailure, RefusedReason, SendOutcome, internal::NOT_AUTHORIZED};
+use events::internal::NOT_AUTHORIZED;
+use messaging::{ProducerFailure, RefusedReason, SendOutcome};
 use opentelemetry::{
     KeyValue,
     metrics::{BoundCounter, BoundHistogram, Counter, Histogram},

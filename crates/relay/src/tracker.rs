@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use events::internal::KafkaError;
 
 use crate::{Config, Report, TurnError, metrics};
 
@@ -48,7 +49,7 @@ impl<'a> Tracker<'a> {
         let mut fix = None;
         if let TurnError::Kafka(cause) = error {
             let cause = telemetry::chain(cause);
-            fix = Some(messaging::internal::fix_for(&cause));
+            fix = Some(KafkaError::parse(&cause).fix());
             self.setup.kafka_problem.send_replace(cause);
         }
         let source = &self.setup.source.name;

@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use events::internal::KafkaError::InvalidTimestamp;
 use rdkafka::{
     ClientContext, Message,
     config::RDKafkaLogLevel,
@@ -125,7 +126,7 @@ impl Acks {
     /// An invalid timestamp concerns the whole topic only if it comes from this machine's clock.
     pub(super) fn blame_records_for_timestamps(&self) {
         let Batch { refusals, failed, .. } = &mut *self.batch();
-        let Some(refusal) = refusals.extract_if(.., |refusal| refusal.reason.contains("timestamp")).last()
+        let Some(refusal) = refusals.extract_if(.., |refusal| refusal.error() == InvalidTimestamp).last()
         else {
             return;
         };

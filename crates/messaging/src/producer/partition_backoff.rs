@@ -6,11 +6,11 @@
 
 use std::{collections::HashMap, ops::Range, time::Duration};
 
+use events::internal::NOT_AUTHORIZED;
 use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
 use super::{Producer, ProducerFailure, TopicPartition, refusals::Refusal};
-use crate::advice::{NOT_AUTHORIZED, fix_for};
 
 /// How long to wait for the ack of the first record sent to a partition. If the timeout expires and other partitions
 /// have responded, the producer starts to skip this partition. The timeout doubles each time the partition is skipped
@@ -141,7 +141,7 @@ impl Producer {
     pub(super) fn back_off_refusing(&mut self) -> Option<ProducerFailure> {
         let mut refusals = self.acks.refusals();
         for refusal in &refusals {
-            let partitions = match refusal.covers_topic() {
+            let partitions = match refusal.error().stops_topic() {
                 true => 0..self.partitions(&refusal.topic).unwrap_or_default(),
                 false => refusal.partition..refusal.partition + 1,
             };
@@ -159,7 +159,7 @@ impl Producer {
             topic,
             partition,
             why = reason,
-            fix = fix_for(reason),
+            fix = refusal.error().fix(),
             "a partition is not accepting writes; publishing to other partitions continues"
         );
         let until = Instant::now() + ack_timeout * BACKOFF_FACTOR;

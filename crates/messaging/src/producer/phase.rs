@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use events::internal::KafkaError;
 use events::topic;
 use tokio::time::Instant;
 
 use super::{Ack, Producer, ProducerFailure, Record, RefusedReason, TopicPartition};
-use crate::advice::fix_for;
 
 /// A generous estimate of the protocol overhead per record.
 const OVERHEAD_BYTES: usize = 1024;
@@ -134,7 +134,7 @@ impl Producer {
                     tracing::warn!(
                         topic,
                         why,
-                        fix = fix_for(why),
+                        fix = KafkaError::parse(why).fix(),
                         "the broker rejected a request with several records"
                     );
                 }

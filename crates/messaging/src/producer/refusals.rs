@@ -8,17 +8,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use crate::advice::NOT_AUTHORIZED;
-
-/// Fragments of the errors that last until an operator acts, and that apply to more than one record.
-const LASTING: [&str; 6] = [
-    "authorization failed",
-    "Not enough in-sync replicas",
-    "Invalid timestamp",
-    "Disk error",
-    "Unsupported compression",
-    "Policy violation",
-];
+use events::internal::{KafkaError, NOT_AUTHORIZED};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Refusal {
@@ -35,18 +25,17 @@ impl Refusal {
         }
         let (subject, error) = line.split_at(line.find("Broker: ")?);
         let error = error.split(" (actions").next()?;
-        LASTING.iter().find(|fragment| error.contains(**fragment))?;
+        let parsed = Some(KafkaError::parse(error)).filter(|parsed| parsed.stops_partition())?;
         let (before, after) = subject.rsplit_once(" [")?;
         Some(Self {
             topic: before.rsplit(' ').next()?.trim_matches('"').to_owned(),
             partition: after.split(']').next()?.parse().ok()?,
-            reason: if error.contains("authorization failed") { NOT_AUTHORIZED } else { intern(error) },
+            reason: if parsed.is_denial() { NOT_AUTHORIZED } else { intern(error) },
         })
     }
 
-    /// Whether the topic's other partitions would refuse writes too.
-    pub(super) fn covers_topic(&self) -> bool {
-        !self.reason.contains("replicas") && !self.reason.contains("Disk")
+    pub(super) fn error(&self) -> KafkaError {
+        KafkaError::parse(self.reason)
     }
 }
 

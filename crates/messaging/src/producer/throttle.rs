@@ -6,12 +6,11 @@
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
 
+use events::internal::{KafkaError, THROTTLED};
 use opentelemetry::metrics::Counter;
 use serde::Deserialize;
 use telemetry::{catalogue, metrics};
 use tokio::time::Instant;
-
-use crate::advice::{THROTTLED, fix_for};
 
 static THROTTLED_RESPONSES: LazyLock<Counter<u64>> =
     LazyLock::new(|| metrics::counter(&catalogue::KAFKA_THROTTLED));
@@ -89,7 +88,7 @@ impl Throttle {
                 tracing::warn!(
                     broker,
                     delay_ms = throttle.longest_ms,
-                    fix = fix_for(THROTTLED),
+                    fix = KafkaError::Throttled.fix(),
                     "{THROTTLED}"
                 );
             }

@@ -100,8 +100,8 @@ pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> R
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn denied_topics(client: &Client) -> Result<Vec<String>, Error> {
-    let sql = "
-        select array(select distinct topic from outbox_blocked
-                      where retry_at is not null and reason like '%not authorized%' order by topic limit 20)";
-    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+    let mut waiting = super::kafka_problems::waiting_topics(client).await?;
+    waiting.retain(|waiting| waiting.cause.kafka_error().is_denial());
+    waiting.dedup_by(|one, other| one.topic == other.topic);
+    Ok(waiting.into_iter().map(|waiting| waiting.topic).collect())
 }

@@ -5,15 +5,12 @@
 //! **unreadable**: its text cannot be converted to UTF-8, or its TOAST data is damaged. The batch then ends before the
 //! unreadable row. That row is parked when it becomes the first row of a later fetch.
 
+use events::internal::UNREADABLE;
 use futures::future::join3;
 use tokio_postgres::{Client, Error as DbError, types::ToSql};
 
 use super::{FetchedRow, RowKey};
 use crate::statements::{Query, Statements};
-
-/// The prefix of an unreadable row's `last_error`. The queries that show rows to operators recognise such rows by this
-/// prefix. Search the `.sql` files for it.
-const UNREADABLE: &str = "the row cannot be read";
 
 /// Runs the fetches of one claim.
 pub(super) struct Reader<'s> {

@@ -15,7 +15,8 @@ mod waiting;
 
 use std::time::{Duration, SystemTime};
 
-use messaging::{Producer, ProducerFailure, internal::THROTTLED};
+use events::internal::THROTTLED;
+use messaging::{Producer, ProducerFailure};
 use outbox::{
     SHARDS, Session, Settlement,
     shared::{ScanState, Sequence},

@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use messaging::{RefusedReason, SendOutcome, internal::fix_for};
+use events::internal::SendFailure;
+use messaging::{RefusedReason, SendOutcome};
 use outbox::PendingRow;
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -185,7 +186,7 @@ fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate
             aggregate_id,
             topic,
             reason,
-            fix = fix_for(reason),
+            fix = SendFailure::parse(reason).fix(),
             ?pause,
             others,
             "row cannot be sent yet; it will be retried"
@@ -198,7 +199,7 @@ fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate
             outbox_id = row.id,
             aggregate_id = row.aggregate_id,
             reason,
-            fix = fix_for(reason),
+            fix = SendFailure::parse(reason).fix(),
             aggregate_waits,
             "row parked: see `brewctl outbox parked`"
         );

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use messaging::internal::{NOT_AUTHORIZED, THROTTLED, fix_for};
+use events::internal::{KafkaError, SendFailure};
 use outbox::{
     Error,
     bridge::Status,
@@ -56,14 +56,15 @@ async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(
     if let Some(problem) = recent_kafka_problem(client).await? {
         let found = format!("a publisher reported within the last minute: {problem}");
         let is_waiting = outbox::gauges(client).await?.oldest_pending_age_s > PROGRESS_WAIT.as_secs_f64();
-        match is_waiting && problem != THROTTLED {
-            true => report.problem(found, fix_for(&problem)),
-            false => report.warning(found, fix_for(&problem)),
+        let error = KafkaError::parse(&problem);
+        match is_waiting && error != KafkaError::Throttled {
+            true => report.problem(found, error.fix()),
+            false => report.warning(found, error.fix()),
         }
     }
-    for WaitingTopic { topic, reason } in waiting_topics(client).await? {
-        let fix = format!("{}; the rows are then sent by themselves", fix_for(&reason));
-        match reason.contains(NOT_AUTHORIZED) {
+    for WaitingTopic { topic, reason, cause } in waiting_topics(client).await? {
+        let fix = format!("{}; the rows are then sent by themselves", cause.fix());
+        match cause.kafka_error().is_denial() {
             true => report.problem(format_args!("the ACLs refuse writes to {topic}"), fix),
             false => report.problem(format_args!("rows for {topic} cannot be sent: {reason}"), fix),
         }
@@ -72,14 +73,13 @@ async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(
                                      (select min(outbox_id) from outbox_blocked where retry_at is null)) - 1";
     let Some(before) = client.query_typed_one(first_parked, &[]).await?.try_get(0)? else { return Ok(()) };
     for row in outbox::parked(client, before, 1).await? {
-        let fix = match row.topic.as_str() {
-            "(unmapped)" => {
-                "correct the mapping: run `bridge` again, or change the connector's file and redrive the row"
-                    .to_owned()
-            }
-            topic => format!(
-                "for {topic:?}, {}; then list such rows with `brewctl outbox parked`, and redrive them",
-                fix_for(&row.reason)
+        let cause = SendFailure::parse(&row.reason);
+        let fix = match cause {
+            SendFailure::UnmappedByBridge | SendFailure::UnmappedByConnector => cause.fix().to_owned(),
+            _ => format!(
+                "for {:?}, {}; then list such rows with `brewctl outbox parked`, and redrive them",
+                row.topic,
+                cause.fix()
             ),
         };
         report.problem(format_args!("row {} cannot be sent: {}", row.outbox_id, row.reason), fix);

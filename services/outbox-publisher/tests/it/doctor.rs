@@ -96,3 +96,15 @@ async fn doctor_fails_if_an_old_row_stays_pending_although_a_publisher_is_runnin
     until("the publisher", async || testkit::read(&stage.topic).await.pop()).await;
     assert!(stage.doctor(&[]).await.unwrap_err().contains("brewctl outbox explain 1"));
 }
+
+#[tokio::test]
+async fn advice_for_a_missing_topic_does_not_depend_on_its_name() {
+    let stage = Stage::with_topic(testkit::kafka(), "shop.timestamps".to_owned()).await;
+    stage.append(1, 1).await;
+    let _publisher = stage.publisher(&[]);
+    let is_waiting = async || (stage.number("select count(*) from outbox_blocked").await == 1).then_some(());
+    testkit::until("the row to wait", is_waiting).await;
+
+    let report = stage.doctor(&[]).await.unwrap_err();
+    assert!(report.contains("fix: create the topic") && !report.contains("clocks"), "{report}");
+}
