@@ -2,6 +2,7 @@
 
 pub use crate::{
     admin::compaction::{Newest, RowTopics, newest_of_keys, superseded_topics, topics_of},
+    admin::finding::{Finding, Level},
     admin::kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics},
     admin::parked::reroute,
     bridge::guess::{Guess, guesses},

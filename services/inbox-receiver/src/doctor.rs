@@ -1,10 +1,10 @@
 //! `inbox-receiver doctor`: checks everything that receiving needs, and changes nothing.
 
-use std::{io::Write, time::Duration};
+use std::{fmt::Display, io::Write, time::Duration};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use messaging::{Group, admin, internal::has_records};
-use outbox::internal::{Part, drift};
+use outbox::internal::{Finding, Level, Part, drift};
 use secrecy::ExposeSecret;
 use tokio_postgres::{Client, types::Type};
 
@@ -24,93 +24,130 @@ const MISSING_GRANTS: &str = "
                wanted (name, privileges), string_to_table(privileges, ' ') privilege
      where not has_table_privilege(to_regclass(name), privilege)";
 
+/// A failed check.
+#[derive(Debug, thiserror::Error)]
+#[error("{found}; fix: {fix}")]
+struct Problem {
+    found: String,
+    fix: String,
+}
+
+fn problem(found: impl Display, fix: impl Display) -> anyhow::Error {
+    Problem { found: found.to_string(), fix: fix.to_string() }.into()
+}
+
 /// The result of a check that found no problem.
-enum Finding {
+enum Passed {
     Fine(&'static str),
     Warning(String),
 }
 
-pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
-    let endpoint = Endpoint::new(&settings.handler)?;
-    let mut problems = 0;
-    let mut report = |subject: &str, result: anyhow::Result<Finding>| {
-        problems += usize::from(result.is_err());
-        match result {
-            Ok(Finding::Fine(found)) => writeln!(std::io::stdout(), "ok       {subject}: {found}"),
-            Ok(Finding::Warning(found)) => writeln!(std::io::stdout(), "warning  {subject}: {found}"),
-            Err(error) => writeln!(std::io::stdout(), "PROBLEM  {subject}: {error:#}"),
-        }
-    };
-    let probed = endpoint.probe().await.context("start the application, or correct --url");
-    report("handler", probed.map(|()| Finding::Fine("a server answers")))?;
-    report("inbox", check_inbox(settings).await)?;
-    for topic in settings.topics() {
-        report(&topic, check_flow(settings, &topic).await)?;
-    }
-    report("pruning", Ok(check_retention(settings).await))?;
+pub(crate) async fn run(settings: anyhow::Result<&Settings>, json: bool) -> anyhow::Result<()> {
+    let findings = check_all(settings).await.unwrap_or_else(|error| vec![finding("settings", Err(error))]);
+    writeln!(std::io::stdout(), "{}", Finding::format_all(&findings, json))?;
+
+    let problems = findings.iter().filter(|finding| finding.level == Level::Problem).count();
     ensure!(problems == 0, "{problems} problem(s) found");
     Ok(())
+}
+
+/// Fails only if the settings are invalid.
+async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Finding>> {
+    let settings = settings?;
+    settings.validate()?;
+    let handler = match Endpoint::new(&settings.handler)?.probe().await {
+        Ok(()) => Ok(Passed::Fine("a server answers")),
+        Err(error) => Err(problem(format!("{error:#}"), "start the application, or correct --url")),
+    };
+
+    let mut findings = vec![finding("handler", handler), finding("inbox", check_inbox(settings).await)];
+    for topic in settings.topics() {
+        findings.push(finding(&topic, check_flow(settings, &topic).await));
+    }
+    findings.push(finding("pruning", Ok(check_retention(settings).await)));
+    Ok(findings)
+}
+
+fn finding(subject: &str, result: anyhow::Result<Passed>) -> Finding {
+    let new = |level, found, fix| Finding { level, subject: subject.to_owned(), found, fix };
+    match result.map_err(anyhow::Error::downcast) {
+        Ok(Passed::Fine(found)) => new(Level::Ok, found.to_owned(), None),
+        Ok(Passed::Warning(found)) => new(Level::Warning, found, None),
+        Err(Ok(Problem { found, fix })) => new(Level::Problem, found, Some(fix)),
+        Err(Err(other)) => new(Level::Problem, format!("{other:#}"), None),
+    }
 }
 
 /// Fails if the inbox is missing, or if this login lacks a grant.
 pub(crate) async fn connect_to_inbox(settings: &Settings) -> anyhow::Result<Client> {
     let client = outbox::internal::connect_for_command(settings.database.url.expose_secret())
         .await
-        .context("check DATABASE_URL")?;
+        .map_err(|error| problem(telemetry::chain(&error), "check DATABASE_URL"))?;
     let found =
         client.query_typed_one(MISSING_GRANTS, &[(&(settings.inbox.retention_ms > 0), Type::BOOL)]).await?;
     match found.try_get::<_, Option<&str>>("schemas")? {
         _ if found.try_get("has_inbox")? => {}
         Some(schemas) => {
-            bail!("an inbox is in the schema {schemas}: add ?schema= to DATABASE_URL, and grant USAGE on it")
+            bail!(problem(
+                format!("an inbox is in the schema {schemas}"),
+                "add ?schema= to DATABASE_URL, and grant USAGE on it"
+            ))
         }
-        None => bail!("the database has no current inbox; run: outbox-publisher migrate --inbox --no-outbox"),
+        None => bail!(problem(
+            "the database has no current inbox",
+            "outbox-publisher migrate --inbox --no-outbox"
+        )),
     }
     if let Some(grants) = found.try_get::<_, Option<&str>>("grants")? {
-        bail!("this login lacks privileges; as the inbox's owner, run: {grants}");
+        bail!(problem("this login lacks privileges", format!("as the inbox's owner, run: {grants}")));
     }
     Ok(client)
 }
 
-async fn check_inbox(settings: &Settings) -> anyhow::Result<Finding> {
+async fn check_inbox(settings: &Settings) -> anyhow::Result<Passed> {
     let client = connect_to_inbox(settings).await?;
     if let Some(drift) =
         drift(&client).await?.iter().find(|drift| drift.part == Part::Inbox && !drift.is_harmless)
     {
-        bail!("{drift}; fix: {}", drift.fix);
+        bail!(problem(drift, &drift.fix));
     }
     let held = "select count(distinct aggregate_id) from dead_letter_waits where consumer = $1";
     let name = &settings.consumer;
     let held: i64 = client.query_typed_one(held, &[(name, Type::TEXT)]).await?.try_get(0)?;
-    ensure!(held == 0, "dead letters hold back {held} key(s); see: brewctl dlq list --of {name}");
-    Ok(Finding::Fine("installed and granted"))
+    ensure!(
+        held == 0,
+        problem(format!("dead letters hold back {held} key(s)"), format!("brewctl dlq list --of {name}"))
+    );
+    Ok(Passed::Fine("installed and granted"))
 }
 
-async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Finding> {
+async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passed> {
     let Settings { kafka, consumer, .. } = settings;
-    let advice =
-        || format!("check KAFKA_BROKERS, or run: brewctl topics --topic {topic} --consumer {consumer}");
-    admin::offsets(kafka, topic, TIMEOUT).await.with_context(advice)?;
+    let fix = format!("check KAFKA_BROKERS, or run: brewctl topics --topic {topic} --consumer {consumer}");
+    admin::offsets(kafka, topic, TIMEOUT).await.map_err(|error| problem(telemetry::chain(&error), fix))?;
     let topics = std::slice::from_ref(topic);
     let group = Group::new(kafka, consumer)?;
     let before = group.committed(topics).await?.offsets;
     let from = group.starts(topics).await?.zip(&before, i64::max);
     let mut waiting = group.ends(topics).await?;
     if group.members(consumer).await?.is_empty() {
-        return Ok(Finding::Warning("no receiver is running, or its group is rebalancing".to_owned()));
+        return Ok(Passed::Warning("no receiver is running, or its group is rebalancing".to_owned()));
     }
     for _ in 0..PROGRESS_SECONDS {
         let advances = group.committed(topics).await?.offsets.zip(&before, i64::saturating_sub);
         waiting = waiting.zip(&advances, |end, advance| if advance == 0 { end } else { 0 });
         if !has_records(kafka, topic, &from, &waiting).await? {
-            return Ok(Finding::Fine("is being consumed"));
+            return Ok(Passed::Fine("is being consumed"));
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    bail!("records are waiting, and their offset does not advance; read the receiver's /readyz and log")
+    Err(problem(
+        "records are waiting, and their offset does not advance",
+        "read the receiver's /readyz and log",
+    ))
 }
 
-async fn check_retention(settings: &Settings) -> Finding {
+async fn check_retention(settings: &Settings) -> Passed {
     let check = async {
         anyhow::Ok(
             settings
@@ -119,7 +156,7 @@ async fn check_retention(settings: &Settings) -> Finding {
         )
     };
     match check.await {
-        Ok(()) => Finding::Fine("ids outlive their records"),
-        Err(error) => Finding::Warning(format!("the inbox is not pruned: {error:#}")),
+        Ok(()) => Passed::Fine("ids outlive their records"),
+        Err(error) => Passed::Warning(format!("the inbox is not pruned: {error:#}")),
     }
 }

@@ -30,7 +30,11 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Check the inbox, the topics and the handler's address, and that events are being consumed. Changes nothing.
-    Doctor,
+    Doctor {
+        /// Print the findings as JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Exit with 0 if the receiver on this machine is ready.
     Healthcheck,
 }
@@ -38,14 +42,15 @@ enum Command {
 #[doc(hidden)]
 pub async fn main() -> anyhow::Result<()> {
     let Args { flags, command } = Args::parse();
+    if let Some(Command::Doctor { json }) = command {
+        return doctor::run(flags.load(), json).await;
+    }
     let settings = flags.load()?;
     if let Some(Command::Healthcheck) = command {
         return Ok(runtime::healthcheck(settings.admin.address).await?);
     }
     settings.validate()?;
-    if let Some(Command::Doctor) = command {
-        return doctor::run(settings).await;
-    }
+
     let telemetry = telemetry::init("inbox-receiver")?;
     let shutdown = runtime::shutdown_within(true, Duration::from_millis(settings.drain_grace_ms))?;
     let result = serve::run(settings, shutdown).await;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use axum::http::StatusCode;
-use serde::Deserialize;
+use outbox::internal::Finding;
 use tokio::process::Command;
 
 use crate::{
@@ -17,15 +17,6 @@ use crate::{
 };
 
 const PROGRAM: &str = "outbox-publisher";
-
-#[derive(Deserialize)]
-pub(crate) struct Finding {
-    /// `ok`, `warning` or `problem`.
-    pub(crate) level: String,
-    pub(crate) subject: String,
-    pub(crate) found: String,
-    pub(crate) fix: Option<String>,
-}
 
 /// Checks the publisher's settings file, if there is one. Otherwise checks the console's outboxes and brokers with the
 /// publisher's default settings. Returns the problems first, and then the warnings.
@@ -70,7 +61,7 @@ pub(super) async fn run(
             finding.subject.clone_from(name);
         }
     }
-    findings.sort_by_key(|finding| (finding.level != "problem", finding.level != "warning"));
+    findings.sort_by_key(|finding| finding.level);
     Ok(findings)
 }
 

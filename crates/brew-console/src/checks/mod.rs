@@ -14,6 +14,7 @@ use operations::{
     Database,
     verify::outbox::{Report, Window, verify},
 };
+use outbox::internal::Finding;
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
@@ -21,7 +22,6 @@ use crate::{
     options::Options,
     problem::{Problem, Result},
 };
-pub(crate) use doctor::Finding;
 
 const VERIFY_WINDOW: Duration = Duration::from_secs(3600);
 const TIMEOUT: Duration = Duration::from_secs(600);

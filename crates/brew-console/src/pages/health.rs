@@ -13,11 +13,12 @@ use axum::{
 };
 use operations::{Database, verify::outbox::Report};
 use outbox::bridge;
+use outbox::internal::{Finding, Level};
 use serde::Deserialize;
 
 use super::{Frame, Rendered, clock, encoded, grouped, html, polled};
 use crate::{
-    checks::{Finding, Progress},
+    checks::Progress,
     monitor::Outbox,
     problem::{Problem, Result},
     state::App,
@@ -98,7 +99,7 @@ fn bridges(outboxes: &[Outbox]) -> Vec<(&str, &bridge::Status)> {
 
 /// The problems and warnings, and then the checks that passed.
 fn split(findings: &[Finding]) -> (&[Finding], &[Finding]) {
-    findings.split_at(findings.partition_point(|finding| finding.level != "ok"))
+    findings.split_at(findings.partition_point(|finding| finding.level != Level::Ok))
 }
 
 fn verdict(report: &Report) -> &'static str {

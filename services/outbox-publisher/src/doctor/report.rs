@@ -2,26 +2,9 @@
 
 use std::fmt::Display;
 
-use outbox::internal::Drift;
-use serde::Serialize;
+use outbox::internal::{Drift, Finding, Level};
 
 use crate::output::print_line;
-
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Level {
-    Ok,
-    Warning,
-    Problem,
-}
-
-#[derive(Serialize)]
-struct Finding {
-    level: Level,
-    subject: String,
-    found: String,
-    fix: Option<String>,
-}
 
 #[derive(Default)]
 pub(super) struct Report {
@@ -78,19 +61,6 @@ impl Report {
     }
 
     pub(super) fn print(&self, json: bool) {
-        if json {
-            return print_line(format_args!("{:#}", serde_json::json!(self.findings)));
-        }
-        for Finding { level, subject, found, fix } in &self.findings {
-            let label = match level {
-                Level::Ok => "ok",
-                Level::Warning => "warning",
-                Level::Problem => "PROBLEM",
-            };
-            print_line(format_args!("{label:8} {subject}: {found}"));
-            if let Some(fix) = fix {
-                print_line(format_args!("{:8} fix: {fix}", ""));
-            }
-        }
+        print_line(Finding::format_all(&self.findings, json));
     }
 }
