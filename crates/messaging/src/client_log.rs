@@ -1,6 +1,9 @@
 //! Forwards librdkafka's log lines and errors to `tracing`.
 
+use std::sync::LazyLock;
+
 use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext, error::KafkaError};
+use telemetry::internal::Repeats;
 
 /// Fragments of the librdkafka warnings that are expected and therefore not logged. The first appears because Brew
 /// needs the experimental `enable.gapless.guarantee`. The second appears because the `kafka.client` properties are
@@ -9,21 +12,34 @@ use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext,
 const EXPECTED: [&str; 2] =
     ["enable.gapless.guarantee is experimental", "property and will be ignored by this"];
 
+/// Shared by all clients, because librdkafka suppresses repeats only within a client, and Brew replaces a failed client.
+pub(crate) static CONNECTION_FAILURES: LazyLock<Repeats> = LazyLock::new(Repeats::default);
+
 /// Logs one line from librdkafka at the matching level.
 pub(crate) fn line(level: RDKafkaLogLevel, facility: &str, message: &str) {
     if EXPECTED.iter().any(|expected| message.contains(expected)) {
         return;
     }
+
+    let mut times = None;
+    if facility == "FAIL" {
+        // The end of the line has the duration of the attempt.
+        times = CONNECTION_FAILURES.count(message.split(" (after ").next().unwrap_or(message));
+        if times.is_none() {
+            return;
+        }
+    }
+
     match level {
         RDKafkaLogLevel::Emerg
         | RDKafkaLogLevel::Alert
         | RDKafkaLogLevel::Critical
-        | RDKafkaLogLevel::Error => tracing::error!(target: "librdkafka", facility, "{message}"),
-        RDKafkaLogLevel::Warning => tracing::warn!(target: "librdkafka", facility, "{message}"),
+        | RDKafkaLogLevel::Error => tracing::error!(target: "librdkafka", facility, times, "{message}"),
+        RDKafkaLogLevel::Warning => tracing::warn!(target: "librdkafka", facility, times, "{message}"),
         RDKafkaLogLevel::Notice | RDKafkaLogLevel::Info => {
-            tracing::info!(target: "librdkafka", facility, "{message}");
+            tracing::info!(target: "librdkafka", facility, times, "{message}");
         }
-        RDKafkaLogLevel::Debug => tracing::debug!(target: "librdkafka", facility, "{message}"),
+        RDKafkaLogLevel::Debug => tracing::debug!(target: "librdkafka", facility, times, "{message}"),
     }
 }
 

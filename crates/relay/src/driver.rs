@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use outbox::{Decider, Mode as PublishMode};
+use telemetry::internal::Repeats;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -31,10 +32,10 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
     }
     let publish = async {
         let mut report = Report::default();
-        let mut timer_error = String::new();
+        let timer_errors = Repeats::default();
         // An error in the timers holds up no other event, but the outbox is not drained until they have fired.
         loop {
-            let fired = timers::run_once(&setup, &mut timer_error);
+            let fired = timers::run_once(&setup, &timer_errors);
             let is_last_round = is_forever || shutdown.run_until_cancelled(fired).await.unwrap_or(true);
             report.add(match &setup.connector {
                 Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await?,
@@ -66,6 +67,7 @@ async fn follow_mode(setup: &Config, shutdown: &CancellationToken) -> Result<Rep
         let pause = match Box::pin(prepare_mode(setup, &mut setting_applied)).await {
             Ok(Some(mode)) => {
                 tracker.reset_delay();
+                tracing::info!(source = setup.source.name, mode = mode.as_str(), "publishing");
                 let (report, finished) = run_mode(setup, mode, &mut setting_applied, shutdown).await?;
                 tracker.report.add(report);
                 if finished {
@@ -177,7 +179,7 @@ async fn run_mode(
 /// reserved for the CDC leader, which happens when that leader dies during a switch.
 async fn mode_changed(setup: &Config, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
-    let mut last_error = String::new();
+    let errors = Repeats::default();
     loop {
         // Switch to the configured publish mode here, while the relay is already publishing. A switch to CDC creates a
         // replication slot, and must wait for all open transactions to do so. Switching before the relay starts would
@@ -186,9 +188,13 @@ async fn mode_changed(setup: &Config, mode: PublishMode, setting_applied: &mut b
             let error = TurnError::from(error);
             metrics::failed(&setup.source.name, &error);
             let text = telemetry::chain(&error);
-            if text != last_error {
-                tracing::error!(source = setup.source.name, error = text, "failed to set publish mode");
-                last_error = text;
+            if let Some(times) = errors.count(&text) {
+                tracing::error!(
+                    source = setup.source.name,
+                    error = text,
+                    times,
+                    "failed to set publish mode"
+                );
             }
         }
         tokio::time::sleep(setup.round_wait(MODE_INTERVAL)).await;

@@ -27,6 +27,7 @@ mod records;
 mod seeded_bugs;
 mod setup;
 mod shared;
+mod state_log;
 mod timers;
 mod tracker;
 mod turn;

@@ -18,7 +18,10 @@ use outbox::PendingRow;
 use telemetry::{catalogue, metrics, spans};
 use time::OffsetDateTime;
 
-use crate::turn::{Turn, TurnError};
+use crate::{
+    state_log::StateLog,
+    turn::{Turn, TurnError},
+};
 
 static PUBLISHED: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_PUBLISHED));
 static TURNS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_TURNS));
@@ -42,6 +45,7 @@ pub(crate) struct BatchMetrics {
     sender: spans::Sender,
     published: BoundCounter<u64>,
     unannounced_rows: Arc<AtomicI64>,
+    log: Arc<StateLog>,
     moved: BoundCounter<u64>,
     batches: BoundHistogram<f64>,
     waits: BoundHistogram<f64>,
@@ -59,6 +63,7 @@ impl BatchMetrics {
             sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),
             published: PUBLISHED.bind(label),
             unannounced_rows: Arc::clone(&setup.unannounced_rows),
+            log: Arc::clone(&setup.log),
             moved: TURNS.bind(&[source.clone(), KeyValue::new("outcome", MOVED)]),
             batches: BATCHES.bind(histogram_label),
             waits: WAITS.bind(histogram_label),
@@ -139,6 +144,7 @@ impl BatchMetrics {
     /// Counts acknowledged rows.
     pub(crate) fn published(&self, rows: usize) {
         self.published.add(rows as u64);
+        self.log.published(rows);
         self.unannounced_rows.fetch_add(rows as i64, Relaxed);
     }
 }

@@ -3,15 +3,19 @@
 use std::{convert::Infallible, time::Duration};
 
 use outbox::{SessionOptions, Wake};
+use telemetry::internal::Repeats;
 
 /// The wait before reconnecting. Polling still finds new rows in the meantime.
 const RECONNECT_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn listen(source: &str, options: SessionOptions, wake: &Wake) -> Infallible {
+    let errors = Repeats::default();
     loop {
         if let Err(error) = outbox::listen(&options, wake).await {
             let error = telemetry::chain(&error);
-            tracing::warn!(source, error, "failed to listen for wake-up notifications; retrying");
+            if let Some(times) = errors.count(&error) {
+                tracing::warn!(source, error, times, "failed to listen for wake-up notifications; retrying");
+            }
         }
         tokio::time::sleep(RECONNECT_WAIT).await;
     }

@@ -14,6 +14,7 @@ use crate::{
     connector::Connector,
     late_copies::Suspects,
     shared::{Database, schema_of},
+    state_log::StateLog,
 };
 
 /// When a relay stops.
@@ -87,6 +88,7 @@ pub(crate) struct Config {
     /// The latest problem with Kafka that concerns no single row. The relay stores it for `doctor`.
     pub(crate) kafka_problem: watch::Sender<String>,
     pub(crate) suspects: Suspects,
+    pub(crate) log: Arc<StateLog>,
 }
 
 impl Config {
@@ -99,6 +101,7 @@ impl Config {
             unannounced_rows: Arc::default(),
             kafka_problem: watch::Sender::default(),
             suspects: Suspects::default(),
+            log: Arc::new(StateLog::new(&source.name)),
             connector: shared.connectors.get(&source.name).cloned(),
             format: shared.format,
             upkeep: shared.upkeep.clone(),
@@ -121,6 +124,7 @@ impl Config {
             unannounced_rows: Arc::default(),
             kafka_problem: watch::Sender::default(),
             suspects: Suspects::default(),
+            log: Arc::new(StateLog::new(&source.name)),
             source,
             ..self.clone()
         }

@@ -7,7 +7,7 @@ use std::{convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
 use outbox::internal::timers::{self, Outlook};
-use telemetry::{catalogue, metrics};
+use telemetry::{catalogue, internal::Repeats, metrics};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::error::SqlState;
 
@@ -22,17 +22,17 @@ const IN_USE_FOR: Duration = Duration::from_secs(3600);
 pub(crate) async fn run(setup: &Config) -> Infallible {
     let mut in_use_until = Instant::now();
     let mut changed_at = Instant::now();
-    let mut last_error = String::new();
+    let errors = Repeats::default();
     loop {
         let mut has_fired = false;
         let outlook = match Box::pin(fire_all(setup, &mut has_fired)).await {
             Ok(outlook) => {
                 setup.health.forget(&health_part(setup));
-                last_error.clear();
+                errors.clear();
                 outlook
             }
             Err(error) => {
-                report(setup, &error, &mut last_error);
+                report(setup, &error, &errors);
                 sleep(CHECK_INTERVAL).await;
                 continue;
             }
@@ -58,12 +58,12 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
 
 /// Fires the timers that are due now, for a relay that exits once the outbox is drained. Returns false after an error,
 /// when it is time for another attempt.
-pub(crate) async fn run_once(setup: &Config, last_error: &mut String) -> bool {
+pub(crate) async fn run_once(setup: &Config, errors: &Repeats) -> bool {
     let Err(error) = Box::pin(fire_all(setup, &mut false)).await else {
         setup.health.forget(&health_part(setup));
         return true;
     };
-    report(setup, &error, last_error);
+    report(setup, &error, errors);
     sleep(CHECK_INTERVAL).await;
     false
 }
@@ -90,16 +90,15 @@ async fn fire_all(setup: &Config, has_fired: &mut bool) -> Result<Outlook, outbo
     }
 }
 
-/// Logs each new error once. The workers already report an outage or a locked outbox in the readiness check.
-fn report(setup: &Config, error: &outbox::Error, last_error: &mut String) {
+/// The workers already report an outage or a locked outbox in the readiness check.
+fn report(setup: &Config, error: &outbox::Error, errors: &Repeats) {
     let text = telemetry::chain(error);
     if matches!(error, outbox::Error::Session(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
     {
         setup.health.not_ready(health_part(setup), &text);
     }
-    if text != *last_error {
-        tracing::warn!(source = setup.source.name, error = text, "failed to fire timers");
-        *last_error = text;
+    if let Some(times) = errors.count(&text) {
+        tracing::warn!(source = setup.source.name, error = text, times, "failed to fire timers");
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use events::internal::KafkaError;
 
-use crate::{Config, Report, TurnError, metrics};
+use crate::{Config, Report, Turn, TurnError, metrics};
 
 /// A replica that cannot reach Kafka releases the CDC leader lock, or the lock of its lane (a group of shards in
 /// exactly-once delivery). It waits this long before it tries to retake the lock. The other replicas try every second,
@@ -17,17 +17,27 @@ pub(crate) struct Tracker<'a> {
     setup: &'a Config,
     pub(crate) report: Report,
     delays: ExponentialBackoff,
+    has_failed: bool,
 }
 
 impl<'a> Tracker<'a> {
     pub(crate) fn new(setup: &'a Config) -> Self {
-        Self { setup, report: Report::default(), delays: delays() }
+        Self { setup, report: Report::default(), delays: delays(), has_failed: false }
     }
 
-    pub(crate) fn succeeded(&mut self, rows: usize) {
-        self.report.published += rows;
+    pub(crate) fn succeeded(&mut self, turn: Turn) {
+        if turn == Turn::Idle || turn.published() > 0 {
+            self.log_recovery();
+        }
+        self.report.published += turn.published();
         self.setup.health.ready(self.setup.health_part());
         self.reset_delay();
+    }
+
+    pub(crate) fn log_recovery(&mut self) {
+        if std::mem::take(&mut self.has_failed) {
+            self.setup.log.recovered();
+        }
     }
 
     pub(crate) fn reset_delay(&mut self) {
@@ -52,16 +62,12 @@ impl<'a> Tracker<'a> {
             fix = Some(KafkaError::parse(&cause).fix());
             self.setup.kafka_problem.send_replace(cause);
         }
-        let source = &self.setup.source.name;
-        metrics::failed(source, error);
-        tracing::warn!(
-            source,
-            error = telemetry::chain(error),
-            fix,
-            ?wait,
-            "relay iteration failed; retrying"
-        );
-        self.setup.health.not_ready(self.setup.health_part(), telemetry::chain(error));
+
+        let text = telemetry::chain(error);
+        self.has_failed = true;
+        metrics::failed(&self.setup.source.name, error);
+        self.setup.log.failed("relay iteration failed; retrying", &text, fix);
+        self.setup.health.not_ready(self.setup.health_part(), text);
         wait
     }
 }

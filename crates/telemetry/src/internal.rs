@@ -1,8 +1,10 @@
-//! Reads HTTP responses for error messages. Only Brew's own crates may use this module.
+//! Helpers for error messages. Only Brew's own crates may use this module.
 
 use std::cmp::Reverse;
 
 use reqwest::{Response, Url};
+
+pub use crate::repeats::Repeats;
 
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 

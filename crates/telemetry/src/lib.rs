@@ -11,6 +11,7 @@ pub mod internal;
 pub mod metrics;
 #[doc(hidden)]
 pub mod proxy;
+mod repeats;
 pub mod rpc;
 pub mod spans;
 

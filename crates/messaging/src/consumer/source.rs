@@ -444,7 +444,9 @@ impl Source {
                     tracing::error!(reason, "fatal Kafka consumer error");
                     return Err(Error::Kafka { context: "failed to consume", source: error });
                 }
-                tracing::warn!(%error, "Kafka consumer error");
+                if let Some(times) = crate::client_log::CONNECTION_FAILURES.count(&error.to_string()) {
+                    tracing::warn!(%error, times, "Kafka consumer error");
+                }
                 Ok(None)
             }
         }

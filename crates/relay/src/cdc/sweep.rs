@@ -179,8 +179,8 @@ impl Stream<'_> {
             }
             tried = true;
             let pause = match self.sweeper.iterate().await {
-                Ok(Turn::Moved { rows }) => {
-                    self.tracker.succeeded(rows);
+                Ok(turn @ Turn::Moved { .. }) => {
+                    self.tracker.succeeded(turn);
                     continue;
                 }
                 Ok(_) if status.paused => {
@@ -199,6 +199,7 @@ impl Stream<'_> {
             }
         }
         self.setup.health.ready(self.setup.health_part());
+        self.tracker.log_recovery();
         state.epochs = epochs;
         state.unswept.retain(|(row, _)| invisible.contains(&row.id));
         state.skipped_aggregates.extend(state.unswept.iter().map(|(_, aggregate)| aggregate.clone()));

@@ -15,6 +15,7 @@ use outbox::internal::{
     connector::{Definition, Leader, take_over},
     own_schema,
 };
+use telemetry::internal::Repeats;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -38,9 +39,9 @@ pub struct Connector {
 
 /// Waits until the connector has stopped and the spill exists.
 pub(crate) async fn await_takeover(setup: &Config, connector: &Connector) {
-    let mut last_error = String::new();
+    let errors = Repeats::default();
     while let Err(error) = try_takeover(setup, connector).await {
-        report_failure(setup, &error, &mut last_error);
+        report_failure(setup, &error, &errors);
         sleep(RETRY_INTERVAL).await;
     }
 }
@@ -80,7 +81,7 @@ async fn keep_streaming(setup: &Config, connector: &Connector, stop: &Cancellati
     let session = setup.options.direct_session(&setup.source);
     let gauges = StreamGauges::new(&setup.source.name);
     let mut sender = sender::Sender::new(setup);
-    let mut last_error = String::new();
+    let errors = Repeats::default();
     let mut restart_delay = RETRY_INTERVAL;
     let stand_by = || {
         setup.health.ready(health_part(setup));
@@ -101,7 +102,7 @@ async fn keep_streaming(setup: &Config, connector: &Connector, stop: &Cancellati
             Some(Err(error)) => Err(error),
             Some(Ok(stream)) => {
                 tracing::info!(source = setup.source.name, slot = connector.definition.slot, "streaming");
-                last_error.clear();
+                errors.clear();
                 gauges.record_leading(true);
                 let started = Instant::now();
                 let ended = stream.run(&mut sender).await;
@@ -113,21 +114,24 @@ async fn keep_streaming(setup: &Config, connector: &Connector, stop: &Cancellati
             }
         };
         let Err(error) = ended else { break };
-        report_failure(setup, &error, &mut last_error);
+        report_failure(setup, &error, &errors);
         stop.run_until_cancelled(sleep(delay)).await;
     }
     sender.close().await
 }
 
-/// Logs a lasting error only once, because it can wait for an operator for hours.
-fn report_failure(setup: &Config, error: &outbox::Error, last_error: &mut String) {
+fn report_failure(setup: &Config, error: &outbox::Error, errors: &Repeats) {
     let error = telemetry::chain(error);
-    if error != *last_error {
-        tracing::error!(source = setup.source.name, error, "cannot read the connector's slot; retrying");
+    if let Some(times) = errors.count(&error) {
+        tracing::error!(
+            source = setup.source.name,
+            error,
+            times,
+            "cannot read the connector's slot; retrying"
+        );
     }
     metrics::count_failure(&setup.source.name, "outbox");
     setup.health.not_ready(health_part(setup), &error);
-    *last_error = error;
 }
 
 fn health_part(setup: &Config) -> String {

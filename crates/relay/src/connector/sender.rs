@@ -104,13 +104,12 @@ impl<'a> Sender<'a> {
     }
 
     fn failed(&mut self, error: &TurnError) {
-        let source = &self.setup.source.name;
         self.report.failed_turns += 1;
-        metrics::failed(source, error);
-        tracing::warn!(
-            source,
-            error = telemetry::chain(error),
-            "failed to send; spilling the events to the outbox"
+        metrics::failed(&self.setup.source.name, error);
+        self.setup.log.failed(
+            "failed to send; spilling the events to the outbox",
+            &telemetry::chain(error),
+            None,
         );
     }
 

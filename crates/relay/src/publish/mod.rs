@@ -210,7 +210,7 @@ impl<S: Strategy> Worker<S> {
         while stop.run_until_cancelled(self.strategy.wait_until_needed()).await == Some(true) {
             wake_ups.mark_unchanged();
             let started = Instant::now();
-            let result = self.iterate().await.inspect(|turn| tracker.succeeded(turn.published()));
+            let result = self.iterate().await.inspect(|turn| tracker.succeeded(*turn));
             let wait = match &result {
                 Ok(Turn::Idle) if setup.mode == Mode::UntilDrained && !self.has_scheduled_retries().await => {
                     break;

@@ -38,7 +38,7 @@ pub(crate) async fn run(
             Ok(schemas) => schemas,
             Err(error) => {
                 let error = telemetry::chain(&error);
-                tracing::warn!(source, error, "failed to list the schemas; retrying");
+                setup.log.failed("failed to list the schemas; retrying", &error, None);
                 setup.health.not_ready(&part, error);
                 continue;
             }
@@ -51,6 +51,7 @@ pub(crate) async fn run(
         }
         was_empty = schemas.is_empty();
         setup.health.ready(&part);
+        setup.log.recovered();
         for schema in schemas {
             let Entry::Vacant(entry) = tenants.entry(schema.clone()) else { continue };
             match setup.source.tenant(&schema) {

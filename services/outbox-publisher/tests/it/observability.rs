@@ -75,3 +75,38 @@ async fn stale_gauges_fail_readiness() {
     client.batch_execute("rollback").await.unwrap();
     await_readiness("200 OK").await;
 }
+
+#[tokio::test]
+async fn kafka_outage_is_logged_once_and_so_is_its_end() {
+    let stage = Stage::polling(testkit::kafka()).await;
+    stage.append(5, 5).await;
+    let proxy = testkit::Proxy::start().await;
+    proxy.lead_to(&stage.kafka.brokers);
+    proxy.refuse(|_| true);
+    let brokers = format!("{},{}", proxy.address, free_address());
+    let admin = free_address();
+    let settings = stage.settings(&[
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__ADMIN__ADDRESS", &admin),
+        ("BREW__RELAY__CONNECT_TIMEOUT_MS", "1000"),
+        ("RUST_LOG", "info"),
+    ]);
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let publisher = Service::logging_to(log.reopen().unwrap(), PROGRAM, &settings);
+
+    until("four failed iterations", async || {
+        let metrics = http_get(&admin, "/metrics").await?;
+        let (_, rest) = metrics.split_once(r#"{reason="broker_away",source="shop"} "#)?;
+        rest.lines().next()?.parse().ok().filter(|failures: &u32| *failures >= 4)
+    })
+    .await;
+    proxy.refuse(|_| false);
+    stage.finish([publisher]).await;
+
+    let log = std::fs::read_to_string(log).unwrap();
+    for text in
+        ["Connection refused", "iteration failed", r#""publishing""#, "publishing again", "published rows"]
+    {
+        assert_eq!(log.matches(text).count(), 1, "{text}: {log}");
+    }
+}
