@@ -155,6 +155,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the URL or the installation is invalid, so that a retry cannot help.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_operator(&self) -> bool {
+        matches!(self, Self::Invalid { field, .. } if *field != tls::PASSWORD_SOURCE)
+    }
+
     /// Whether the server has refused to continue the replication stream, or has sent an undecodable message.
     #[must_use]
     pub fn refuses_log(&self) -> bool {

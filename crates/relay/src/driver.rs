@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use outbox::{Decider, Mode as PublishMode};
 use telemetry::internal::Repeats;
+use tokio_postgres::error::SqlState;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -76,6 +77,9 @@ async fn follow_mode(setup: &Config, shutdown: &CancellationToken) -> Result<Rep
                 continue;
             }
             Ok(None) => HANDOVER_INTERVAL,
+            Err(error) if error.needs_operator() && setup.mode == Mode::UntilDrained => {
+                return Err(Error::Options(vec![format!("sources.{}: {error}", setup.source.name)]));
+            }
             Err(error) => tracker.failed(&error.into(), false),
         };
         shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
@@ -98,12 +102,34 @@ async fn prepare_mode(
     }
     borrowed.give_back();
     if setup.mode == Mode::UntilDrained {
+        check_schema_version(setup).await?;
         apply_mode_setting(setup, setting_applied).await?;
     }
     let borrowed = setup.database.checks.client(&session).await?;
     let is_polling = outbox::shared::is_polling(&borrowed.client).await?;
     borrowed.give_back();
     if is_polling { Ok(Some(PublishMode::Polling)) } else { cdc::effective_mode(setup).await }
+}
+
+/// Fails if the outbox lacks a migration that publishing needs. Most migrations are not needed for that.
+async fn check_schema_version(setup: &Config) -> Result<(), outbox::Error> {
+    let session = setup.options.direct_session(&setup.source);
+    let borrowed = setup.database.checks.client(&session).await?;
+    if outbox::missing_migrations(&borrowed.client, &outbox::migrations("any")).await?.is_empty() {
+        borrowed.give_back();
+        return Ok(());
+    }
+
+    let outdated = [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_FUNCTION];
+    match outbox::Session::on(borrowed.client, &session).await {
+        Err(outbox::Error::Session(error)) if error.code().is_some_and(|code| outdated.contains(code)) => {
+            Err(outbox::Error::Invalid {
+                field: "the outbox",
+                rule: "be upgraded with `outbox-publisher migrate`",
+            })
+        }
+        prepared => prepared.map(drop),
+    }
 }
 
 /// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.

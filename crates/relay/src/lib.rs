@@ -46,7 +46,8 @@ pub use turn::{Observer, Published, Turn, TurnError};
 /// An error that stops the relay. A failed iteration is a [`TurnError`] instead, and is retried.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The settings are invalid. There is one message for each violated rule.
+    /// The settings are invalid. There is one message for each violated rule. In [`Mode::UntilDrained`], this includes
+    /// a URL that leads to no usable outbox.
     #[error("invalid relay settings: {}", .0.join("; "))]
     Options(Vec<String>),
     /// A worker panicked, which indicates a bug.

@@ -46,7 +46,8 @@ pub async fn is_inbox_only(client: &Client) -> Result<bool, Error> {
 /// never be published. Skips the tables that this role may not read.
 ///
 /// # Errors
-/// Returns [`Error::Invalid`] with the name of a table that lacks rows. Also returns an error if a query fails.
+/// Returns [`Error::Invalid`] with the name of a table that is missing or lacks rows. Also returns an error if a query
+/// fails.
 pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
     for (table, count) in FIXED_ROWS {
         match client.query_typed(&format!("select from {table} having count(*) < {count}"), &[]).await {
@@ -56,6 +57,10 @@ pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
                 return Err(Error::Invalid { field: table, rule });
             }
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {}
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
+                let rule = "exist: run `outbox-publisher migrate`, or check the database URL and its schema";
+                return Err(Error::Invalid { field: table, rule });
+            }
             Err(error) => return Err(error.into()),
         }
     }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use testkit::{Service, free_address, http_get, run_to_end, until};
 use tokio::time::timeout;
 
-use crate::common::{PROGRAM, Stage, terminate};
+use crate::{
+    common::{PROGRAM, Stage, terminate},
+    support::run,
+};
 
 /// Uses OpenSSL after the exit handlers have run, as a thread of librdkafka occasionally does.
 const LATE_OPENSSL_USER: &str = "
@@ -58,4 +61,19 @@ async fn grace_period_holds_while_the_log_pipe_is_full() {
     .await;
 
     timeout(Duration::from_secs(6), terminate(publisher)).await.expect("an exit within the grace period");
+}
+
+#[tokio::test]
+async fn draining_fails_and_names_migrate_if_the_outbox_is_missing_outdated_or_emptied() {
+    let migrations = outbox::migrations("shop");
+    let missing = testkit::database(Vec::new()).await;
+    let outdated = testkit::database(migrations[..8].to_vec()).await;
+    let emptied = testkit::database(migrations).await;
+    emptied.execute("delete from outbox_shard").await;
+
+    for database in [missing, outdated, emptied] {
+        let result = timeout(Duration::from_secs(20), run(&database.url, "--exit-when-drained")).await;
+        let output = result.expect("the publisher keeps retrying").unwrap_err();
+        assert!(output.contains("outbox-publisher migrate"), "{output}");
+    }
 }
