@@ -33,6 +33,10 @@ impl Migration {
     }
 }
 
+/// Every process that migrates this database takes this lock. The second statement refreshes the session's catalog
+/// cache, in which the previous holder's tables could still be missing.
+const LOCK: &str = "select pg_advisory_xact_lock(4711001); select from pg_catalog.pg_class limit 0";
+
 /// The wait between two attempts to migrate or to check the schema. [`MAX_WAIT`] limits the total time.
 const RETRY_WAIT: Duration = Duration::from_millis(500);
 const MAX_WAIT: Duration = Duration::from_secs(300);
@@ -74,8 +78,7 @@ async fn migrate_once(
     grants: Option<&str>,
 ) -> Result<(), DbErr> {
     let tx = session::begin_on_pool(db).await?;
-    // The lock's key is arbitrary, but every process that migrates this database must use the same key.
-    tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
+    tx.execute_unprepared(LOCK).await?;
     let missing = missing(&tx, &migrations).await?;
     migrations.retain(|migration| missing.contains(&migration.name));
     if !migrations.is_empty() {
@@ -111,7 +114,10 @@ pub async fn migrate_and_grant(
     let state = db.query_one_raw(Statement::from_string(DbBackend::Postgres, SCHEMA_STATE)).await?;
     let current: Option<String> = state.map(|row| row.try_get_by_index(0)).transpose()?.flatten();
     if let Some(schema) = WantedSchema::resolve(&url, current.as_deref()) {
-        create_schema(&db, schema, &migrations).await?;
+        let tx = session::begin_on_pool(&db).await?;
+        tx.execute_unprepared(LOCK).await?;
+        create_schema(&tx, schema, &migrations).await?;
+        tx.commit().await?;
     }
     migrate_with_retries(&db, migrations, grants).await?;
     Ok(db.close().await?)
@@ -120,7 +126,11 @@ pub async fn migrate_and_grant(
 /// Creates the schema given in the URL's `schema` parameter. Fails if Brew's tables already exist in another schema.
 /// That can happen after an upgrade, because Brew's first release ignored the parameter. Without this check, Brew would
 /// use a second, empty set of tables instead of the existing data.
-async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
+async fn create_schema(
+    db: &impl ConnectionTrait,
+    schema: &str,
+    migrations: &[Migration],
+) -> Result<(), DbErr> {
     let name = format!("\"{}\"", schema.replace('"', "\"\""));
     let exists = async |sql| {
         Ok::<_, DbErr>(
@@ -195,7 +205,7 @@ async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<
 /// Returns an error if a statement fails. The database is then unchanged.
 pub async fn revert(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
     let tx = session::begin_on_pool(db).await?;
-    tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
+    tx.execute_unprepared(LOCK).await?;
     Migrator(migrations).down(&tx, None).await?;
     Ok(tx.commit().await?)
 }

@@ -9,6 +9,8 @@
     part record;
 begin
     perform pg_advisory_xact_lock(4711001);
+    -- Refresh the catalog cache, as install_prelude.sql explains.
+    perform from pg_catalog.pg_class limit 0;
     set local lock_timeout = '2s';
     perform set_config('search_path', quote_ident(own_schema), true) where own_schema is not null;
     home := (select relnamespace from pg_class where oid = 'outbox'::regclass);

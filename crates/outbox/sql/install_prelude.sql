@@ -8,6 +8,9 @@
 begin
 -- Every process that migrates this database takes this lock, so migrations run one at a time.
 perform pg_advisory_xact_lock(4711001);
+-- An advisory lock does not refresh this session's catalog cache, so the previous holder's tables could still appear
+-- to be missing. Locking any table refreshes it.
+perform from pg_catalog.pg_class limit 0;
 set local lock_timeout = '2s';
 
 if own_schema is not null then

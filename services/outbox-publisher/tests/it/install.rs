@@ -121,3 +121,49 @@ async fn migrate_reports_what_it_did() {
     let second = run(&database.url, "migrate --name other").await.unwrap();
     assert!(!second.contains("created") && !second.contains("applied"), "{second}");
 }
+
+/// Starts `migrate` three times, and lets all of them wait for the migration lock.
+async fn migrate_concurrently(database: &testkit::TestDatabase, migrate: impl AsyncFn()) {
+    let holder = database.client().await;
+    holder.batch_execute("select pg_advisory_lock(4711001)").await.unwrap();
+    let all_wait = "select from pg_stat_activity
+                     where datname = current_database() and wait_event = 'advisory' having count(*) = 3";
+    let release = async {
+        testkit::until("three waiting commands", async || holder.query_one(all_wait, &[]).await.ok()).await;
+        holder.batch_execute("select pg_advisory_unlock_all()").await.unwrap();
+    };
+    tokio::join!(migrate(), migrate(), migrate(), release);
+}
+
+/// Test databases default to repeatable read.
+#[tokio::test]
+async fn concurrent_migrations_all_succeed() {
+    for (installed, parameters, command) in [
+        (0, "", "migrate"),
+        (0, "", "migrate --inbox --no-outbox"),
+        (0, "?schema=brew", "migrate --inbox"),
+        (18, "", "migrate --inbox"),
+    ] {
+        let database = testkit::database(outbox::migrations("shop")[..installed].to_vec()).await;
+        let url = format!("{}{parameters}", database.url);
+        migrate_concurrently(&database, async || {
+            let output = run(&url, command).await.unwrap();
+            assert!(output.contains("the schema is up to date"), "{command}: {output}");
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn concurrent_migrations_of_a_service_into_a_new_schema_all_succeed() {
+    let database = testkit::database(Vec::new()).await;
+    let options =
+        database::Options { url: format!("{}?schema=brew", database.url).into(), ..database.options() };
+    migrate_concurrently(&database, async || {
+        database::migrate_at(&options, inbox::migrations()).await.unwrap()
+    })
+    .await;
+
+    let applied = database.number("select count(*) from brew.seaql_migrations").await;
+    assert_eq!(applied as usize, inbox::migrations().len());
+}
