@@ -24,6 +24,8 @@ list() {
 work() {
     local folder binary name log result
     local number=0
+    local limit_s=180
+    [[ $BREW_TESTS == quick ]] || limit_s=600
     # No test needs a public certificate authority, and loading all in every process takes a tenth of the CPU time.
     local authorities=/etc/ssl/certs/ca-certificates.crt
     if [[ -r $authorities ]]; then
@@ -37,7 +39,7 @@ work() {
         log=$RESULTS/$number/log
         SECONDS=0
         result=FAILED
-        if (cd "$folder" && "$binary" --exact "$name") </dev/null >"$log" 2>&1 &&
+        if (cd "$folder" && timeout --verbose --kill-after 10 "$limit_s" "$binary" --exact "$name") </dev/null >"$log" 2>&1 &&
             grep -q '^test result: ok. 1 passed' "$log"; then
             result=ok
             grep -o 'test not run: .*' "$log" && result=skipped
