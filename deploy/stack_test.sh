@@ -2,6 +2,7 @@
 # Starts the Compose stack, kills its containers under load, verifies the result and removes the stack: `make test-stack`.
 #
 # STACK_BUILD=no uses the existing brew/*:dev images. STACK_OUTAGE_S is the Kafka outage in seconds (default 60).
+# With the argument `order`, the script only takes one order through the stack: `make test-stack-order`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -58,6 +59,20 @@ check_console() {
     done
 }
 
+build=(--build)
+[ "${STACK_BUILD:-yes}" != no ] || build=(--no-build)
+
+if [ "${1:-}" = order ]; then
+    dc up "${build[@]}" --wait || die "the stack failed to start"
+    expect_status 201 /api/v1/orders --header 'Content-Type: application/json' --header 'Idempotency-Key: stack-test-one-order' \
+        --data '{"customer":"me","lines":[{"sku":"latte","quantity":1}]}'
+    brew verify --wait 60s || die "brew verify failed"
+    expect_status 200 /api/v1/orders/order-1
+    grep --quiet '"status":"completed"' "$WORK/body" || { cat "$WORK/body"; die "the order was not completed"; }
+    say "PASS: one order went through the stack"
+    exit
+fi
+
 # A broker that takes its time: who needs it waits, and nothing gives up.
 cat >"$WORK/slow.yaml" <<'END'
 services:
@@ -65,8 +80,6 @@ services:
     entrypoint: [bash, -c, "sleep 45 && exec /etc/kafka/docker/run"]
 END
 
-build=(--build)
-[ "${STACK_BUILD:-yes}" != no ] || build=(--no-build)
 dc --file docker-compose.yml --file "$WORK/slow.yaml" up "${build[@]}" --wait ||
     die "the stack failed to start with Kafka delayed"
 say "the stack started with Kafka delayed by 45 s"
