@@ -250,6 +250,8 @@ fn assigned_consumer(
     // limits.
     config
         .set("queued.max.messages.kbytes", "2048")
+        // The limit in bytes counts only values, and a dead letter can consist mostly of headers.
+        .set("queued.min.messages", "2000")
         .set("fetch.message.max.bytes", "131072")
         .set("fetch.queue.backoff.ms", "5");
     let (consumer, login) = plain_client::create(options, &config)?;

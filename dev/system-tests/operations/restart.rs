@@ -2,13 +2,23 @@
 
 use std::time::Duration;
 
-use events::header;
+use events::{Place, header};
 use messaging::{Headers, Producer, Record};
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
 
 /// This has the same effect on a service as a restart of its database.
 const REQUEST_CHECK: &str = "update restore_check set incarnation = null";
+
+fn dead_letter<'a>(key: &'a [u8], outbox_id: i64, origin: &Place) -> Record<'a> {
+    let headers = Headers::default()
+        .with(header::OUTBOX_ID, outbox_id.to_string())
+        .with(header::DEAD_REASON, "test")
+        .with(header::DEAD_AT, "2026-01-01T00:00:00Z")
+        .with(header::DEAD_ORIGIN, origin.to_string())
+        .with(header::DEAD_CONSUMER, "payment-service");
+    Record { topic: "brew.orders.v1.payment-service.dlq", key, payload: b"?", headers }
+}
 
 #[tokio::test]
 async fn payment_service_replays_a_backlog_in_batches() {
@@ -64,16 +74,7 @@ async fn replay_in_several_passes_skips_exactly_the_dead_letters() {
     for (number, order) in orders.iter().enumerate() {
         // Every third order is a dead letter. The other ids stand for records of earlier topics with this name.
         let ids = (1000..3000).chain(order.outbox_id().filter(|_| number % 3 == 0));
-        let letters = ids.map(|id| {
-            let headers = Headers::default()
-                .with(header::OUTBOX_ID, id.to_string())
-                .with(header::DEAD_REASON, "test")
-                .with(header::DEAD_AT, "2026-01-01T00:00:00Z")
-                .with(header::DEAD_ORIGIN, order.place().to_string())
-                .with(header::DEAD_CONSUMER, "payment-service");
-            Record { topic: "brew.orders.v1.payment-service.dlq", key: b"k", payload: b"?", headers }
-        });
-        let letters: Vec<_> = letters.collect();
+        let letters: Vec<_> = ids.map(|id| dead_letter(b"k", id, &order.place())).collect();
         assert_eq!(producer.send(letters, tokio::time::Instant::now() + timeout).await.why(), None);
     }
     let mark_replays = "alter table payments add is_replayed boolean default (not restore_check_passed());";
@@ -82,4 +83,27 @@ async fn replay_in_several_passes_skips_exactly_the_dead_letters() {
     shop.start(PAYMENTS, &[]).await;
     shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
     assert_eq!(shop.count(PAYMENTS, "payments where is_replayed").await, 40);
+}
+
+#[tokio::test]
+async fn memory_of_the_check_does_not_grow_with_the_number_of_dead_letters() {
+    let shop = Shop::open().await;
+    let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
+    let peak_mb_after = async |ids: std::ops::Range<i64>| {
+        for chunk in Vec::from_iter(ids).chunks(20_000) {
+            let letters = chunk.iter().zip(keys.iter().cycle()).map(|(id, key)| {
+                let origin = Place { topic: "brew.orders.v1".to_owned(), partition: 0, offset: *id };
+                dead_letter(key.as_bytes(), *id, &origin)
+            });
+            testkit::send(&testkit::kafka(), letters.collect()).await;
+        }
+        shop.execute(PAYMENTS, &format!("{REQUEST_CHECK}, checkpoint = null")).await;
+        shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
+        shop.peak_resident_mb(PAYMENTS)
+    };
+
+    let few = peak_mb_after(0..20_000).await;
+    let many = peak_mb_after(20_000..500_000).await;
+    println!("{few} MB with 20,000 dead letters, and {many} MB with 500,000");
+    assert!(many < few + 20);
 }

@@ -141,6 +141,10 @@ impl Shop {
         self.processes[name].signal(signal);
     }
 
+    pub fn peak_resident_mb(&self, name: &str) -> u64 {
+        self.processes[name].peak_resident_mb()
+    }
+
     fn command(&self, arguments: &str) -> std::process::Command {
         let mut command = std::process::Command::new(BREW);
         command
