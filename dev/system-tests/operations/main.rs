@@ -19,5 +19,6 @@ mod restart;
 mod restore;
 #[path = "../shop/mod.rs"]
 mod shop;
+mod silence;
 mod sql_inbox;
 mod stalls;
