@@ -21,6 +21,8 @@ use crate::{
 
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
+/// A frozen `migrate` loses its lock after this time.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
 
 /// A warning that writers must not assign ids themselves. `migrate --adopt` always prints it, because the command
 /// cannot detect how the table's writers get their ids.
@@ -154,6 +156,9 @@ async fn migrate_source(
 ) -> Result<Vec<String>, outbox::Error> {
     let url = settings.direct_session(source).url;
     let mut client = outbox::internal::connect_for_command(&url).await?;
+    if !options.dry_run {
+        await_other_commands(&client).await?;
+    }
     if !options.no_outbox {
         warn_of_hidden_tables(&client, source).await?;
     }
@@ -211,6 +216,16 @@ async fn migrate_source(
         count => format!("{name}: the migrations are applied, but {count} difference(s) remain"),
     });
     Ok(Vec::new())
+}
+
+/// Takes a lock for the rest of the session, because the choice of a name and an adoption span several transactions.
+/// Behind a pooler, only each transaction can take a lock.
+async fn await_other_commands(client: &Client) -> Result<(), outbox::Error> {
+    if outbox::is_direct(client).await? {
+        internal::limit_silence(client, MAX_SILENCE).await?;
+        client.batch_execute("select pg_advisory_lock(hashtext('brew_migrate'), 0)").await?;
+    }
+    Ok(())
 }
 
 /// A bridge that cannot be repaired is only reported, so that it does not stop a deployment. `doctor` still fails.

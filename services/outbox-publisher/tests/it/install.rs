@@ -2,7 +2,10 @@
 
 use testkit::run_to_end;
 
-use crate::{common::PROGRAM, support::run};
+use crate::{
+    common::PROGRAM,
+    support::{OLD_TABLE, run},
+};
 
 #[tokio::test]
 async fn migration_into_a_separate_schema_leaves_application_tables_unchanged() {
@@ -166,4 +169,29 @@ async fn concurrent_migrations_of_a_service_into_a_new_schema_all_succeed() {
 
     let applied = database.number("select count(*) from brew.seaql_migrations").await;
     assert_eq!(applied as usize, inbox::migrations().len());
+}
+
+#[tokio::test]
+async fn concurrent_migrations_that_adopt_a_table_all_succeed() {
+    let database = testkit::database(Vec::new()).await;
+    database
+        .execute(&format!("{OLD_TABLE} insert into outbox values (default, 'a', 'orders', '{{}}')"))
+        .await;
+    migrate_concurrently(&database, async || drop(run(&database.url, "migrate --adopt").await.unwrap()))
+        .await;
+
+    assert_eq!(database.number("select count(event_id) from outbox").await, 1);
+}
+
+/// The library and a command behind a pooler have only the script's own lock.
+#[tokio::test]
+async fn concurrent_migrations_succeed_in_sessions_that_have_found_no_tables() {
+    let database = testkit::database(Vec::new()).await;
+    let migrations = outbox::migrations("shop");
+    migrate_concurrently(&database, async || {
+        let client = database.client().await;
+        assert_eq!(outbox::missing_migrations(&client, &migrations).await.unwrap().len(), migrations.len());
+        outbox::install(&client, &migrations, None).await.unwrap();
+    })
+    .await;
 }
