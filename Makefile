@@ -17,6 +17,7 @@ VENV := $(TARGET)/python/bin
 export PYTHONDONTWRITEBYTECODE := 1
 # A Python that can import dev/harness.
 HARNESS_PYTHON := env PYTHONPATH=dev $(VENV)/python
+PYTEST := $(VENV)/pytest -c dev/pytest.ini --rootdir=.
 $(VENV)/ready: dev/requirements.txt
 	@python3 -m venv $(TARGET)/python && $(VENV)/pip install --quiet -r $< && touch $@
 
@@ -189,7 +190,7 @@ test-cli: ## Run only the lab, storm and benchmark tests of the brew command
 
 test-console: $(VENV)/ready ## Test the web console in Chromium; SCREENSHOTS=<folder> saves every page
 	@$(CARGO) build $(TESTED) --bins
-	@BREW=$(BREW) $(BREW) local run --profile console --fast -- $(VENV)/python crates/brew-console/tests/browser.py
+	@BREW=$(BREW) $(BREW) local run --profile console --fast -- $(PYTEST) crates/brew-console/tests/browser.py
 
 # BREW_FAULT_SEED repeats a run's random choices. BREW_FAULT_ROUNDS sets the number of rounds.
 # FAULTS selects the tests whose names contain one of its words.
@@ -253,10 +254,11 @@ $(HANDLERS)/ready: $(shell find docs/outbox/handlers -type f)
 # CASES is a regular expression that selects tests by name.
 test-receiver: $(HANDLERS)/ready ## Test inbox-receiver with the example handlers, under kills, outages and a restore
 test-timers: ## Test timers in every publish mode, under races and crashes
+test-receiver: PYTEST_WORKERS := --numprocesses=5
 test-receiver test-timers: test-%: $(VENV)/ready
 	@$(CARGO) build $(TESTED) --bins
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast --jaeger -- \
-	    $(HARNESS_PYTHON) dev/soak/test_$*.py $(TARGET)/$*-logs '$(CASES)'
+	    $(PYTEST) dev/system-tests/$* $(PYTEST_WORKERS) --logs=$(TARGET)/$*-logs --cases='$(CASES)'
 
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
 	@$(CARGO) build $(TESTED) --bins
@@ -290,11 +292,12 @@ $(KAFKA_JARS)/complete:
 	@$(CARGO) build $(TESTED) --bins && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
 test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
 	@$(CARGO) build $(TESTED) --bins
-	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- python3 -B dev/soak/test_roles.py
-	@KAFKA_JARS=$(KAFKA_JARS) $(HARNESS_PYTHON) dev/soak/test_acls.py
+	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- \
+	    $(PYTEST) dev/system-tests/privileges/test_roles.py
+	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
 
 KAFKA_3 := $(TARGET)/kafka-3
-$(KAFKA_3)/complete: dev/soak/kafka3.xml
+$(KAFKA_3)/complete: dev/system-tests/kafka/kafka3.xml
 	@rm -rf $(@D) && mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(@D)) && touch $@
 
@@ -302,8 +305,8 @@ $(KAFKA_3)/complete: dev/soak/kafka3.xml
 KAFKA_VERSIONS ?= $(KAFKA_JARS) $(KAFKA_3)
 test-kafka: $(VENV)/ready $(addsuffix /complete,$(KAFKA_VERSIONS)) ## Test every publish mode under unusual topic settings, quotas and ACLs, on Kafka 4 and 3
 	@$(CARGO) build $(TESTED) --bins
-	@for jars in $(KAFKA_VERSIONS); do BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
-	    $(HARNESS_PYTHON) dev/soak/test_kafka.py $$jars $(TARGET)/kafka-logs '$(CASES)' || exit; done
+	@for jars in $(KAFKA_VERSIONS); do KAFKA_JARS=$$jars BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
+	    $(PYTEST) dev/system-tests/kafka --numprocesses=4 --logs=$(TARGET)/kafka-logs --cases='$(CASES)' || exit; done
 
 # Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
 SOAK ?=
@@ -312,10 +315,14 @@ test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/com
 	@$(HARNESS_PYTHON) dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
 
+# ROTATION holds pytest's options, such as '-k tokens', or names of the form RotationTest.test_name.
+ROTATION_FILE := dev/system-tests/rotation/test_rotation.py
+ROTATION_TESTS = $(addprefix $(ROTATION_FILE)::,$(subst .,::,$(filter RotationTest%,$(ROTATION))))
 test-rotation: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop while its passwords, certificates, keys and tokens are replaced
 	@$(CARGO) build $(TESTED) --bins
-	@BREW_BIN=$(TARGET)/debug POSTGRES_BIN=$(<D)/bin KAFKA_JARS=$(KAFKA_JARS) ROTATION_LOGS=$(TARGET)/rotation \
-	    $(HARNESS_PYTHON) dev/soak/test_rotation.py $(ROTATION)
+	@BREW_BIN=$(TARGET)/debug POSTGRES_BIN=$(<D)/bin KAFKA_JARS=$(KAFKA_JARS) \
+	    $(PYTEST) $(or $(ROTATION_TESTS),$(ROTATION_FILE)) --logs=$(TARGET)/rotation --log-cli-level=INFO \
+	    $(filter-out RotationTest%,$(ROTATION))
 
 test-stack: ## Test the Compose stack with killed containers and a Kafka outage, then delete it
 	@bash deploy/stack_test.sh
@@ -358,7 +365,7 @@ deny: ## Check licences and sources of the dependencies
 links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev deploy
 
-DEV_PYTHON := dev/harness dev/soak dev/bench
+DEV_PYTHON := dev/harness dev/soak dev/bench dev/system-tests
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py docs/outbox/handlers/handle.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts

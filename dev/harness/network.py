@@ -1,5 +1,6 @@
 """Loopback ports, and a TCP proxy that can cut its connections."""
 
+import os
 import random
 import socket
 from contextlib import suppress
@@ -9,7 +10,12 @@ from harness.processes import SoakError
 
 HOST = "127.0.0.1"
 # These lie below the ephemeral range, so no outgoing connection takes the port of a killed server.
-_unused_ports = iter(random.sample(range(20_000, 30_000), 10_000))
+_ports = range(20_000, 25_000)
+# Each pytest-xdist worker has its own range, because a port stays unbound until its server starts.
+if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
+    _first_port = _ports.stop + 500 * int(_worker.removeprefix("gw"))
+    _ports = range(_first_port, _first_port + 500)
+_unused_ports = iter(random.sample(_ports, len(_ports)))
 
 
 def free_port() -> int:

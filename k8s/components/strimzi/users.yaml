@@ -1,5 +1,5 @@
 # One Kafka user for each program, with only the permissions that it needs. Read and Write imply Describe.
-# dev/soak/test_acls.py checks these ACLs on a real broker, and `make test-soak` runs the shop with them.
+# `make test-privileges` checks these ACLs on a real broker, and `make test-soak` runs the shop with them.
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaUser
 metadata:

@@ -3,9 +3,8 @@
 import os
 import secrets
 import time
-import unittest
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
@@ -13,6 +12,7 @@ from tempfile import TemporaryDirectory
 from threading import Event, Thread
 
 import psycopg
+import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from harness.credentials import Authority, Credentials
@@ -20,9 +20,8 @@ from harness.deployment import DATABASES, Shop, wait_for_recovery
 from harness.kafka_cluster import KafkaCluster
 from harness.kafka_users import create_users, read_acls
 from harness.postgres_cluster import PostgresCluster
-from harness.processes import Command, Supervisor, log, start_logging
+from harness.processes import Command, Supervisor, log
 
-LOGS = Path(os.environ["ROTATION_LOGS"]).resolve()
 POSTGRES_ROLES = [*DATABASES.values(), "payment_gateway", "outbox_publisher"]
 ORDER_INTERVAL_SECONDS = 0.2
 # Brew reads a changed file within a second, and a pool uses a changed password within another.
@@ -53,16 +52,20 @@ def repeating(action: Callable[[], None], seconds: float) -> Iterator[None]:
         thread.join()
 
 
-class RotationTest(unittest.TestCase):
-    def setUp(self) -> None:
-        logs = LOGS / f"{self._testMethodName}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}"
-        logs.mkdir(parents=True)
-        folder = Path(self.enterContext(TemporaryDirectory(prefix="brew-rotation-")))
+@pytest.mark.timeout(1200)
+class RotationTest:
+    @pytest.fixture(autouse=True)
+    def deploy(self, logs: Path, request: pytest.FixtureRequest) -> None:
+        cleanup = ExitStack()
+        request.addfinalizer(cleanup.close)
+        folder = Path(cleanup.enter_context(TemporaryDirectory(prefix="brew-rotation-")))
         # Postgres may run as another user.
         folder.chmod(0o711)
-        self.supervisor = self.enterContext(closing(Supervisor(logs)))
+        self.supervisor = cleanup.enter_context(closing(Supervisor(logs)))
         self.credentials = Credentials(folder / "credentials")
-        postgres = PostgresCluster(self.supervisor, self.credentials, Path(os.environ["POSTGRES_BIN"]).resolve())
+        postgres = PostgresCluster(
+            self.supervisor, self.credentials, Path(os.environ["POSTGRES_BIN"]).resolve()
+        )
         postgres.start(folder / "postgres")
         kafka = KafkaCluster(self.supervisor, self.credentials, size=1)
         programs = Path(os.environ["BREW_BIN"]).resolve()
@@ -76,9 +79,11 @@ class RotationTest(unittest.TestCase):
         self.start_shop()
         with repeating(self.place_order, ORDER_INTERVAL_SECONDS):
             outages = [self.rotate_and_reconnect(mode) for mode in ("polling", "cdc")]
-        outside = [at for at in self.failed_call_times if not any(start <= at <= end for start, end in outages)]
+        outside = [
+            at for at in self.failed_call_times if not any(start <= at <= end for start, end in outages)
+        ]
         log(f"{self.accepted_orders} orders, {len(self.failed_call_times)} failed calls")
-        self.assertEqual(outside, [], "calls failed before the connections were closed, or after the recovery")
+        assert outside == [], "calls failed before the connections were closed, or after the recovery"
         self.assert_shop_is_correct()
 
     def test_events_flow_for_five_minutes_with_tokens_that_last_one_minute(self) -> None:
@@ -90,14 +95,14 @@ class RotationTest(unittest.TestCase):
                 self.supervisor.sleep(TOKEN_TEST_SECONDS)
             self.assert_shop_is_correct()
 
-        self.assertEqual(self.failed_call_times, [])
-        self.assertEqual([each.metric("brew_relay_failures_total") for each in self.shop.publishers], [0, 0])
+        assert self.failed_call_times == []
+        assert [each.metric("brew_relay_failures_total") for each in self.shop.publishers] == [0, 0]
         for topic in ("brew.orders.v1", "brew.inventory.v1", "brew.payments.v1"):
             times = self.record_times_ms(topic)
             gap = max(later - earlier for earlier, later in pairwise(times))
             log(f"{topic}: {len(times)} records, longest gap {gap} ms")
-            self.assertLess(gap, LONGEST_GAP_MS, topic)
-            self.assertGreater(times[-1] - times[0], TOKEN_TEST_SECONDS * 1000 - 2 * LONGEST_GAP_MS, topic)
+            assert gap < LONGEST_GAP_MS, topic
+            assert times[-1] - times[0] > TOKEN_TEST_SECONDS * 1000 - 2 * LONGEST_GAP_MS, topic
         self.credentials.write("brew-topics.token", first_token)
         self.assert_fails(self.shop.brew("topics", "--wait=5s", kafka_user="brew-topics"), "an expired token")
 
@@ -118,7 +123,9 @@ class RotationTest(unittest.TestCase):
     def rotate_and_reconnect(self, mode: str) -> tuple[float, float]:
         """Returns when the connections were closed, and when the shop had recovered."""
         for service in DATABASES:
-            self.supervisor.run("mode", self.shop.brew("outbox", "mode", mode, "--of", service, "--by", "test"))
+            self.supervisor.run(
+                "mode", self.shop.brew("outbox", "mode", mode, "--of", service, "--by", "test")
+            )
         self.wait_for_streams(mode)
         wait_for_recovery(self.shop)
         old, new = self.credentials.authority, Authority()
@@ -137,18 +144,19 @@ class RotationTest(unittest.TestCase):
         log(f"{mode}: revoking the old ones")
         self.credentials.trust(new)
         self.supervisor.wait_for(
-            "the old signing key to be refused", lambda: self.supervisor.try_run("revoked", with_old_token).returncode
+            "the old signing key to be refused",
+            lambda: self.supervisor.try_run("revoked", with_old_token).returncode,
         )
         with_old_ca.environment["BREW_TOKEN"] = self.credentials.operator_token()
         with_old_ca.environment["BREW_CA"] = self.credentials.write("old-ca.crt", old.ca)
         self.assert_fails(with_old_ca, "the old CA")
-        with self.assertRaisesRegex(psycopg.OperationalError, "password authentication failed"):
+        with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
             psycopg.connect(old_url)
         wait_for_recovery(self.shop)
 
         closed_at, proxies = time.time(), [self.shop.postgres.proxy, self.shop.kafka.brokers[0].proxy]
         closed = [proxy.cut() for proxy in proxies]
-        self.assertNotIn(0, closed)
+        assert 0 not in closed
         for proxy in proxies:
             proxy.restore()
         wait_for_recovery(self.shop)
@@ -169,7 +177,9 @@ class RotationTest(unittest.TestCase):
     def wait_for_streams(self, mode: str) -> None:
         sql = "select count(*) from pg_replication_slots where slot_type = 'logical' and active"
         wanted = len(DATABASES) if mode == "cdc" else 0
-        self.supervisor.wait_for(f"{wanted} replication streams", lambda: self.shop.postgres.value(sql) == wanted)
+        self.supervisor.wait_for(
+            f"{wanted} replication streams", lambda: self.shop.postgres.value(sql) == wanted
+        )
 
     def issue_kafka_tokens(self) -> None:
         for user in read_acls():
@@ -183,21 +193,15 @@ class RotationTest(unittest.TestCase):
             return sorted(record.timestamp()[1] for record in consumer.consume(1_000_000, timeout=5))
 
     def assert_fails(self, command: Command, reason: str) -> None:
-        self.assertNotEqual(self.supervisor.try_run("revoked", command).returncode, 0, f"{reason} was accepted")
+        assert self.supervisor.try_run("revoked", command).returncode != 0, f"{reason} was accepted"
 
     def assert_shop_is_correct(self) -> None:
         self.supervisor.run("verify", self.shop.brew("verify", "--wait=120s"))
         self.supervisor.restart_exited()
-        self.assertEqual(self.supervisor.problems, [])
+        assert self.supervisor.problems == []
         for replica in self.shop.services + self.shop.publishers:
-            self.assertEqual(replica.metric("brew_credential_refresh_failing"), 0, replica.process.name)
+            assert replica.metric("brew_credential_refresh_failing") == 0, replica.process.name
             text = replica.process.log_file.read_text()
             # Every token starts with the Base64 encoding of `{"`.
             leaked = [secret for secret in ("eyJ", *self.credentials.passwords.values()) if secret in text]
-            self.assertEqual(leaked, [], replica.process.name)
-
-
-if __name__ == "__main__":
-    LOGS.mkdir(parents=True, exist_ok=True)
-    start_logging(LOGS / "rotation.log")
-    unittest.main()
+            assert leaked == [], replica.process.name

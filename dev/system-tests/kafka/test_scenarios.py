@@ -1,24 +1,27 @@
-"""The cells of test_kafka.py that need their own steps."""
+"""The cells of the Kafka matrix that need their own steps."""
 
 import json
 import re
-from collections.abc import Callable, Sequence
 from time import sleep
 from typing import Any
 
+import pytest
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
 
-from foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
 from harness.credentials import Credentials
 from harness.installation import Installation, admin_page, peak_mb, until
 from harness.kafka_cluster import KafkaCluster
 from harness.network import HOST, free_port
 
+from .foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
+
 BATCH_HEADER_BYTES = 61
 PENDING = "select count(*) from outbox where published_at is null"
 
 
-def byte_quota_causes_no_duplicates(outbox: Outbox, bytes_per_second: int = 100_000) -> None:
+@pytest.mark.parametrize("mode", MODES)
+def test_byte_quota_causes_no_duplicates(outbox: Outbox, bytes_per_second: int = 100_000) -> None:
     events = 40 * bytes_per_second // 1000
     outbox.set_quota(f"producer_byte_rate={bytes_per_second}")
     publisher = outbox.start_publisher()
@@ -40,11 +43,13 @@ def byte_quota_causes_no_duplicates(outbox: Outbox, bytes_per_second: int = 100_
     assert re.search(r"(?m)^brew_kafka_throttled_responses_total\S* [1-9]", admin_page(publisher, "/metrics"))
 
 
-def small_byte_quota_causes_no_duplicates(outbox: Outbox) -> None:
-    byte_quota_causes_no_duplicates(outbox, 10_000)
+@pytest.mark.parametrize("mode", MODES)
+def test_small_byte_quota_causes_no_duplicates(outbox: Outbox) -> None:
+    test_byte_quota_causes_no_duplicates(outbox, 10_000)
 
 
-def request_quota_is_named(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", MODES)
+def test_request_quota_is_named(outbox: Outbox) -> None:
     """This quota delays every request of the login by up to a second, so no topic keeps its speed."""
     publisher = outbox.start_publisher()
     outbox.write(KEYS, outbox.topic)
@@ -62,7 +67,8 @@ def request_quota_is_named(outbox: Outbox) -> None:
     until("doctor", lambda: "request_percentage" in outbox.run(f"{outbox.publisher} doctor"))
 
 
-def denied_transactions_are_named(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["exactly-once"])
+def test_denied_transactions_are_named(outbox: Outbox) -> None:
     outbox.deny("WRITE", "TRANSACTIONAL_ID")
     outbox.write(KEYS, outbox.topic)
     outbox.start_publisher()
@@ -81,7 +87,8 @@ def delete_keys(outbox: Outbox) -> None:
     outbox.sql("select outbox_append_bytes(aggregate_id, topic, null) from outbox")
 
 
-def frozen_publisher_brings_no_key_back(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling", "cdc"])
+def test_frozen_publisher_brings_no_key_back(outbox: Outbox) -> None:
     outbox.configure("cleanup.policy=compact")
     is_cdc = outbox.mode == "cdc"
     if not is_cdc:
@@ -109,7 +116,8 @@ def frozen_publisher_brings_no_key_back(outbox: Outbox) -> None:
     assert "exactly-once" in outbox.run("outbox-publisher doctor")
 
 
-def old_rows_need_force_and_verify_repairs_them(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling", "cdc", "exactly-once"])
+def test_old_rows_need_force_and_verify_repairs_them(outbox: Outbox) -> None:
     outbox.configure("cleanup.policy=compact")
     outbox.write(KEYS, outbox.topic)
     delete_keys(outbox)
@@ -127,12 +135,13 @@ def old_rows_need_force_and_verify_repairs_them(outbox: Outbox) -> None:
     outbox.run("brewctl outbox verify")
 
 
-def young_row_of_an_emptied_topic_is_missing(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_young_row_of_an_emptied_topic_is_missing(outbox: Outbox) -> None:
     outbox.write(KEYS, outbox.topic, outbox.healthy)
     outbox.run("outbox-publisher --exit-when-drained")
     ends = [TopicPartition(outbox.healthy, partition, OFFSET_END) for partition in range(PARTITIONS)]
     # The client that the cells share can have stale metadata for a new topic.
-    admin = outbox.cluster.brokers[0].admin()
+    admin = AdminClient(outbox.cluster.superuser)
     for deleted in admin.delete_records(ends).values():
         deleted.result()
     outbox.sql("update outbox set published_at = published_at - interval '8 days'")
@@ -160,7 +169,8 @@ class DeadLetters:
             self.producer.flush()
 
 
-def redrive_returns_to_the_source_partition(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_redrive_returns_to_the_source_partition(outbox: Outbox) -> None:
     letters = DeadLetters(outbox, "eu.billing")
     letters.add(f"{outbox.healthy}/0/0", b"a", b"forged")
     letters.add(f"{outbox.topic}/1/0", b"a", None)
@@ -174,7 +184,8 @@ def redrive_returns_to_the_source_partition(outbox: Outbox) -> None:
     assert all(record.headers()[0] == ("nothing", None) for record in records)
 
 
-def old_dead_letter_needs_force(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_old_dead_letter_needs_force(outbox: Outbox) -> None:
     outbox.configure("cleanup.policy=compact")
     letters = DeadLetters(outbox)
     for key in (b"newest", b"old", b"old"):
@@ -189,7 +200,8 @@ def old_dead_letter_needs_force(outbox: Outbox) -> None:
     assert len(outbox.records(outbox.topic)) == 5
 
 
-def late_redrive_and_early_prune_warn(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_late_redrive_and_early_prune_warn(outbox: Outbox) -> None:
     notices: list[str | None] = []
     outbox.database.add_notice_handler(lambda notice: notices.append(notice.severity))
     outbox.sql("select inbox_prune('billing', '29 days'), inbox_prune('billing', '29')")
@@ -200,7 +212,8 @@ def late_redrive_and_early_prune_warn(outbox: Outbox) -> None:
     assert notices == ["WARNING"]
 
 
-def console_lists_many_large_dead_letters(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_console_lists_many_large_dead_letters(outbox: Outbox) -> None:
     letters = DeadLetters(outbox, outbox.name)
     outbox.sql(f"select inbox_accept('{outbox.name}', 'one')")
     for offset in range(12_000):
@@ -211,7 +224,8 @@ def console_lists_many_large_dead_letters(outbox: Outbox) -> None:
     assert peak_mb(console) < 150, f"the console took {peak_mb(console)} MB, for 150 MB of dead letters"
 
 
-def receiver_is_not_ready_while_one_topic_is_denied(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_receiver_is_not_ready_while_one_topic_is_denied(outbox: Outbox) -> None:
     topics = f"--topic {outbox.topic} --topic {outbox.healthy}"
     outbox.deny("READ")
     receiver = outbox.start(f"inbox-receiver --consumer billing {topics} --url http://{HOST}:{free_port()}")
@@ -229,7 +243,8 @@ def receiver_is_not_ready_while_one_topic_is_denied(outbox: Outbox) -> None:
     until("the recovery", lambda: admin_page(receiver, "/readyz").startswith("200"))
 
 
-def receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
     """A single broker cannot create `__consumer_offsets` with Kafka's default of three replicas."""
     folder = outbox.cluster.folder / outbox.name
     cluster = KafkaCluster(outbox.supervisor, Credentials(folder), size=1)
@@ -244,7 +259,8 @@ def receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
         until("the failed check", lambda: "kafka: unavailable" in admin_page(receiver, "/readyz"))
 
 
-def receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling"])
+def test_receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None:
     outbox.sql("select inbox_accept('audit', 'known')")
     producer = Producer(outbox.cluster.superuser)
 
@@ -269,7 +285,8 @@ def receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None
         sleep(0.1)
 
 
-def timer_fires(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", MODES)
+def test_timer_fires(outbox: Outbox) -> None:
     publisher = outbox.start_publisher()
     until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
     outbox.sql(f"""set search_path = brew, public;
@@ -277,7 +294,8 @@ def timer_fires(outbox: Outbox) -> None:
     until("the event", lambda: [record.value() for record in outbox.records(outbox.topic)] == [b"7"])
 
 
-def oversized_row_shows_its_limit_and_can_change_topic(outbox: Outbox) -> None:
+@pytest.mark.parametrize("mode", ["polling", "connector"])
+def test_oversized_row_shows_its_limit_and_can_change_topic(outbox: Outbox) -> None:
     outbox.configure("max.message.bytes=500")
     outbox.write(1, outbox.topic)
     publisher = outbox.start_publisher()
@@ -288,23 +306,3 @@ def oversized_row_shows_its_limit_and_can_change_topic(outbox: Outbox) -> None:
     admin_page(console, "/actions", f"action=redrive&reason=test&row=1+{outbox.name}&topic={outbox.healthy}")
     until("the event", lambda: outbox.records(outbox.healthy))
     assert f"sent to {outbox.healthy} instead of {outbox.topic}" in admin_page(console, "/audit")
-
-
-CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
-    byte_quota_causes_no_duplicates: MODES,
-    small_byte_quota_causes_no_duplicates: MODES,
-    request_quota_is_named: MODES,
-    console_lists_many_large_dead_letters: ["polling"],
-    denied_transactions_are_named: ["exactly-once"],
-    frozen_publisher_brings_no_key_back: ["polling", "cdc"],
-    old_rows_need_force_and_verify_repairs_them: ["polling", "cdc", "exactly-once"],
-    young_row_of_an_emptied_topic_is_missing: ["polling"],
-    redrive_returns_to_the_source_partition: ["polling"],
-    old_dead_letter_needs_force: ["polling"],
-    late_redrive_and_early_prune_warn: ["polling"],
-    receiver_is_not_ready_while_one_topic_is_denied: ["polling"],
-    receiver_is_not_ready_without_a_coordinator: ["polling"],
-    receiver_is_not_ready_while_one_partition_is_corrupt: ["polling"],
-    timer_fires: MODES,
-    oversized_row_shows_its_limit_and_can_change_topic: ["polling", "connector"],
-}

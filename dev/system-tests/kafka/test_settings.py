@@ -2,27 +2,19 @@
 
 The rule for a cell: write before and after the change. A healthy topic keeps flowing. Either every event of
 the troubled topic arrives in order, or `doctor` fails, and it and the log name a fix that makes that true.
-
-Usage: test_kafka.py JARS LOGS [PATTERN]. PATTERN selects cells by name.
 """
 
 import re
-import sys
 from collections.abc import Callable
-from contextlib import closing
 from dataclasses import dataclass
-from functools import partial
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
-from cases import run_cases
-from foreign_kafka import MODES, Cluster, Outbox
-from harness.installation import admin_page, empty_folder, until
-from harness.processes import Supervisor
-from kafka_cases import CASES
+import pytest
+
+from harness.installation import admin_page, until
+
+from .foreign_kafka import MODES, Outbox
 
 Step = Callable[[Outbox], None]
-CONCURRENT_CELLS = 4
 
 
 @dataclass
@@ -81,7 +73,15 @@ SETTINGS = {
 }
 
 
-def check_setting(setting: Setting, outbox: Outbox) -> None:
+@pytest.mark.parametrize(
+    ("setting", "mode"),
+    [
+        pytest.param(setting, mode, id=f"{name}/{mode}")
+        for name, setting in SETTINGS.items()
+        for mode in setting.modes
+    ],
+)
+def test_setting(setting: Setting, outbox: Outbox) -> None:
     publisher = outbox.start_publisher()
     outbox.write(30, outbox.topic, outbox.healthy)
     outbox.await_delivery(outbox.topic)
@@ -111,25 +111,3 @@ def check_setting(setting: Setting, outbox: Outbox) -> None:
     assert not setting.is_logged or setting.advice in publisher.log_file.read_text(), "the log has no fix"
     if outbox.mode == "exactly-once":
         assert all(len(outbox.records(name)) == count for name, count in outbox.written.items())
-
-
-def run_cell(cluster: Cluster, check: Step, logs: Path) -> None:
-    with Outbox(cluster, logs.name, logs) as outbox:
-        check(outbox)
-
-
-def main(jars: str, log_folder: str, pattern: str = "") -> bool:
-    cells: dict[str, Step] = {
-        f"{case.__name__}/{mode}": case for case, modes in CASES.items() for mode in modes
-    }
-    for name, setting in SETTINGS.items():
-        cells |= {f"{name}/{mode}": partial(check_setting, setting) for mode in setting.modes}
-    logs = empty_folder(log_folder)
-    with TemporaryDirectory() as folder, closing(Supervisor(logs)) as supervisor:
-        cluster = Cluster(supervisor, Path(jars).resolve(), Path(folder))
-        cases = {name: partial(run_cell, cluster, check) for name, check in cells.items()}
-        return run_cases(cases, pattern, logs, CONCURRENT_CELLS)
-
-
-if __name__ == "__main__":
-    sys.exit(not main(*sys.argv[1:]))

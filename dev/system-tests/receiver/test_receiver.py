@@ -1,7 +1,4 @@
-"""Tests inbox-receiver, the example handlers, and the checks for consumers outside Rust.
-
-Usage: test_receiver.py LOGS [PATTERN]
-"""
+"""Tests inbox-receiver, the example handlers, and the checks for consumers outside Rust."""
 
 import json
 import os
@@ -15,32 +12,29 @@ from pathlib import Path
 from threading import Event, Timer
 from time import sleep
 from typing import Any
-from unittest import TestCase
 
+import pytest
 from cloudevents.http import from_http
 
-from cases import run_cases
 from harness.application import COMMANDS, HANDLERS, Application, Request
 from harness.credentials import Credentials
-from harness.installation import PROGRAMS, admin_page, empty_folder, page, until
+from harness.installation import PROGRAMS, admin_page, page, until
 from harness.processes import Process
 
-Test = Callable[[Application], None]
-TESTS: dict[str, Test] = {}
-KAFKA_CONSUMER = f"{sys.executable} {Path(__file__).resolve().parents[2]}/docs/outbox/consumers/consume.py"
+KAFKA_CONSUMER = f"{sys.executable} {Path(__file__).resolve().parents[3]}/docs/outbox/consumers/consume.py"
 
 
-def test(function: Test) -> Test:
-    TESTS[function.__name__] = function
-    return function
+@pytest.fixture
+def first(app: Application) -> Application:
+    """The first application of a chain."""
+    return app
 
 
 def await_text(process: Process, path: str, text: str) -> None:
     until(f"{text} in {path}", lambda: text in admin_page(process, path))
 
 
-@test
-def slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> None:
+def test_slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> None:
     """The application refuses connections, and then its proxy answers 502."""
     app.append(1, 300)
     app.run("outbox-publisher --exit-when-drained")
@@ -55,8 +49,8 @@ def slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> None:
     assert app.dead_letters() == []
 
 
-@test
-def slow_chain_applies_each_event_once_and_in_order(first: Application) -> None:
+@pytest.mark.timeout(1200)
+def test_slow_chain_applies_each_event_once_and_in_order(first: Application) -> None:
     source = first.enter_context(Application(first.supervisor.logs))
     second = first.enter_context(Application(first.supervisor.logs))
     source.start("outbox-publisher")
@@ -118,10 +112,11 @@ def slow_chain_applies_each_event_once_and_in_order(first: Application) -> None:
     assert second.stored_offsets() > 10_000, "the restore must have replayed follow-up events"
 
 
-@test
-def one_trace_runs_through_both_services(first: Application) -> None:
+def test_one_trace_runs_through_both_services(first: Application) -> None:
     if "BREW_TEST_JAEGER" not in os.environ:
-        return print("not run without Jaeger: the trace through two services")
+        if "CI" in os.environ:
+            pytest.fail("CI must run this test, but there is no Jaeger")
+        pytest.skip("there is no Jaeger")
     second = first.enter_context(Application(first.supervisor.logs))
     for app, language in ((first, "python"), (second, "go")):
         app.environment["OTEL_EXPORTER_OTLP_ENDPOINT"] = os.environ["BREW_TEST_OTLP"]
@@ -133,11 +128,10 @@ def one_trace_runs_through_both_services(first: Application) -> None:
                                        '{{"traceparent": "00-{trace}-{trace[:16]}-01"}}')""")
     jaeger = os.environ["BREW_TEST_JAEGER"].removeprefix("http://")
     spans = [f"{step} {app.name}" for app in (first, second) for step in ("send", "process")]
-    return until("the trace", lambda: all(span in page(jaeger, f"/api/traces/{trace}") for span in spans))
+    until("the trace", lambda: all(span in page(jaeger, f"/api/traces/{trace}") for span in spans))
 
 
-@test
-def restore_is_replayed_before_the_next_event(app: Application) -> None:
+def test_restore_is_replayed_before_the_next_event(app: Application) -> None:
     app.serve(app.apply)
     app.back_up()
     app.start_receiver()
@@ -149,8 +143,7 @@ def restore_is_replayed_before_the_next_event(app: Application) -> None:
     assert app.applied() == ["a1", "a2", "a3"]
 
 
-@test
-def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> None:
+def test_success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> None:
     def answer(request: Request) -> int:
         if request.body != b"a1":
             Timer(0.1, app.apply, [request]).start()
@@ -179,8 +172,15 @@ def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> Non
     assert receiver.stop() == 0
 
 
-@test
-def unproved_event_that_another_replica_applied_is_replayed(app: Application) -> None:
+# Keep the sixth test short: pytest-xdist queues it behind the five-minute outage.
+def test_migrate_runs_in_a_handlers_environment(app: Application) -> None:
+    app.environment["BREW__HANDLER__TOKEN"] = "a-token"
+    app.run("outbox-publisher migrate --inbox")
+    app.environment["BREW__RELAI__BATCH_SIZE"] = "1"
+    assert app.try_run("outbox-publisher migrate --inbox").returncode != 0
+
+
+def test_unproved_event_that_another_replica_applied_is_replayed(app: Application) -> None:
     app.serve(lambda request: app.apply(request) if len(app.requests) > 2 else 200)
     app.back_up()
     app.send("a1")
@@ -196,8 +196,7 @@ def unproved_event_that_another_replica_applied_is_replayed(app: Application) ->
     assert app.applied() == ["a1"]
 
 
-@test
-def dead_letter_holds_its_key_until_it_is_redriven(app: Application) -> None:
+def test_dead_letter_holds_its_key_until_it_is_redriven(app: Application) -> None:
     statuses = {b"a1": 422, b"c1": 307}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
     app.send("a1", "a2", "c1")
@@ -217,8 +216,7 @@ def dead_letter_holds_its_key_until_it_is_redriven(app: Application) -> None:
     assert sorted(app.applied(), key=lambda event: event[0]) == ["a1", "a2", "a3", "b1", "c2"]
 
 
-@test
-def dead_letter_after_a_timeout_always_holds_its_key(app: Application) -> None:
+def test_dead_letter_after_a_timeout_always_holds_its_key(app: Application) -> None:
     statuses = {b"a1": 504, b"b1": 400}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
     app.send("a1", "a2")
@@ -229,8 +227,7 @@ def dead_letter_after_a_timeout_always_holds_its_key(app: Application) -> None:
     assert app.applied() == ["b2"]
 
 
-@test
-def twenty_rejections_pause_delivery(app: Application) -> None:
+def test_twenty_rejections_pause_delivery(app: Application) -> None:
     is_fixed = Event()
     app.serve(lambda request: app.apply(request) if is_fixed.is_set() else 415)
     app.append(1, 100)
@@ -241,8 +238,7 @@ def twenty_rejections_pause_delivery(app: Application) -> None:
     assert (len(app.dead_letters()), len(app.applied())) == (20, 80)
 
 
-@test
-def requests_are_cloudevents_over_https_with_a_rotating_token(app: Application) -> None:
+def test_requests_are_cloudevents_over_https_with_a_rotating_token(app: Application) -> None:
     credentials = Credentials(app.supervisor.logs / "credentials")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(credentials.cert_file, credentials.key_file)
@@ -278,8 +274,7 @@ def requests_are_cloudevents_over_https_with_a_rotating_token(app: Application) 
     assert printed.strip().split(",") == ids
 
 
-@test
-def records_of_other_producers_are_delivered(app: Application) -> None:
+def test_records_of_other_producers_are_delivered(app: Application) -> None:
     app.serve(app.apply)
     many: Any = [("id", "1"), ("content-type", "application/cloudevents+json"), *[("x y", "z" * 500)] * 200]
     app.producer.produce(app.name, b"{}", b"\xff\0", headers=many)
@@ -293,13 +288,11 @@ def records_of_other_producers_are_delivered(app: Application) -> None:
     assert all("cloudevents" not in request.headers.get("content-type", "") for request in app.requests)
 
 
-@test
-def receiver_that_cannot_join_its_group_is_not_ready(app: Application) -> None:
+def test_receiver_that_cannot_join_its_group_is_not_ready(app: Application) -> None:
     await_text(app.start_receiver(kafka__client__session_timeout_ms="3001"), "/readyz", "session timeout")
 
 
-@test
-def discard_stores_the_id_from_any_header(app: Application) -> None:
+def test_discard_stores_the_id_from_any_header(app: Application) -> None:
     app.serve(lambda _: 422)
     app.producer.produce(app.name, b"{}", b"a", headers=[("message-id", "7")])
     app.start_receiver(id_header="message-id")
@@ -310,8 +303,7 @@ def discard_stores_the_id_from_any_header(app: Application) -> None:
     assert "--id-header" in app.run(verify, status=1)
 
 
-@test
-def discard_guesses_no_id(app: Application) -> None:
+def test_discard_guesses_no_id(app: Application) -> None:
     app.producer.produce(app.name, b"{}", b"a", headers=[("id", "42")])
     app.start_receiver(id_header="message-id")
     until("the dead letter", app.stored_offsets)
@@ -334,8 +326,7 @@ def selftest(app: Application, command: list[str]) -> list[str]:
     return failed
 
 
-@test
-def example_handlers_pass_the_selftest(app: Application) -> None:
+def test_example_handlers_pass_the_selftest(app: Application) -> None:
     failed = {language: selftest(app, command.split()) for language, command in COMMANDS.items()}
     assert not any(failed.values()), failed
     app.start(COMMANDS["typescript"])
@@ -343,15 +334,14 @@ def example_handlers_pass_the_selftest(app: Application) -> None:
     # Express quotes the path in its error page, so the token appears there.
     app.handler_url += "/misspelled"
     app.environment["BREW__HANDLER__TOKEN"] = "misspelled"
-    with TestCase().assertRaisesRegex(AssertionError, r"(?s)Cannot POST /events/\.\.\..*keeps answering 404"):
+    with pytest.raises(AssertionError, match=r"(?s)Cannot POST /events/\.\.\..*keeps answering 404"):
         selftest(app, [])
     app.sql("drop function inbox_accept")
-    with TestCase().assertRaisesRegex(AssertionError, "has no inbox"):
+    with pytest.raises(AssertionError, match="has no inbox"):
         selftest(app, [])
 
 
-@test
-def wrong_handlers_fail_the_selftest(app: Application) -> None:
+def test_wrong_handlers_fail_the_selftest(app: Application) -> None:
     for right, wrong, check in [
         ("inbox_accept(%s, %s)", "%s::text <> %s", "the id is in the inbox"),
         ("open=True", "open=True, kwargs={'autocommit': True}", "a crash before the effect"),
@@ -363,16 +353,7 @@ def wrong_handlers_fail_the_selftest(app: Application) -> None:
         assert failed == [check], failed
 
 
-@test
-def migrate_runs_in_a_handlers_environment(app: Application) -> None:
-    app.environment["BREW__HANDLER__TOKEN"] = "a-token"
-    app.run("outbox-publisher migrate --inbox")
-    app.environment["BREW__RELAI__BATCH_SIZE"] = "1"
-    assert app.try_run("outbox-publisher migrate --inbox").returncode != 0
-
-
-@test
-def writer_is_tested_in_pglite(app: Application) -> None:
+def test_writer_is_tested_in_pglite(app: Application) -> None:
     (HANDLERS / "node/outbox.sql").write_text(app.run("outbox-publisher migrate --sql"))
     result = subprocess.run(
         ["npm", "test"], cwd=HANDLERS / "node", capture_output=True, text=True, check=False
@@ -380,8 +361,7 @@ def writer_is_tested_in_pglite(app: Application) -> None:
     assert result.returncode == 0, result.stdout
 
 
-@test
-def console_reports_a_kafka_consumer_that_fails_stops_or_is_restored(app: Application) -> None:
+def test_console_reports_a_kafka_consumer_that_fails_stops_or_is_restored(app: Application) -> None:
     app.run(f"brewctl topics --topic {app.name} --consumer {app.name}")
     app.sql("alter table ratings_seen add check (id <> '0')")
     console = app.start_console()
@@ -412,8 +392,7 @@ def console_reports_a_kafka_consumer_that_fails_stops_or_is_restored(app: Applic
     assert sorted(map(int, app.applied())) == list(range(1, 30))
 
 
-@test
-def console_finds_a_loss_that_a_busy_consumer_has_left_behind(app: Application) -> None:
+def test_console_finds_a_loss_that_a_busy_consumer_has_left_behind(app: Application) -> None:
     app.send(*(f"a{number}" for number in range(4000)))
     app.sql(f"select inbox_accept('{app.name}', 'a' || n) from generate_series(0, 3999) n where n <> 3000")
     app.back_up()
@@ -433,8 +412,7 @@ def console_finds_a_loss_that_a_busy_consumer_has_left_behind(app: Application) 
     assert "1 record(s) have no known id" in app.run(f"brewctl inbox verify --of {app.name}", status=1)
 
 
-@test
-def console_exports_no_zero_for_records_without_ids(app: Application) -> None:
+def test_console_exports_no_zero_for_records_without_ids(app: Application) -> None:
     app.sql(f"select inbox_accept('{app.name}', 'other')")
     app.producer.produce(app.name, b"no id", b"a", 0)
     app.producer.flush()
@@ -444,8 +422,7 @@ def console_exports_no_zero_for_records_without_ids(app: Application) -> None:
     assert "brew_group_missing_events" not in admin_page(console, "/metrics")
 
 
-@test
-def console_finds_a_tenant_that_is_added_later(app: Application) -> None:
+def test_console_finds_a_tenant_that_is_added_later(app: Application) -> None:
     app.environment["DATABASE_URL"] += "?schema=tenant_*"
     app.sql("create schema tenant_a")
     app.run("outbox-publisher migrate")
@@ -458,13 +435,3 @@ def console_finds_a_tenant_that_is_added_later(app: Application) -> None:
     await_text(console, "/", "1 failed row")
     app.run(f"brewctl outbox redrive 1 --of {app.name}/tenant_b --to-topic {app.name}")
     until("the event", lambda: app.sql("select published_at from tenant_b.outbox"))
-
-
-def run(function: Test, logs: Path) -> None:
-    with Application(logs) as app:
-        function(app)
-
-
-if __name__ == "__main__":
-    cases = {name: partial(run, function) for name, function in TESTS.items()}
-    sys.exit(not run_cases(cases, "".join(sys.argv[2:]), empty_folder(sys.argv[1]), 5))

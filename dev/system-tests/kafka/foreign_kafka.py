@@ -11,6 +11,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package
     AclBindingFilter,
     AclOperation,
     AclPermissionType,
+    AdminClient,
     AlterConfigOpType,
     ConfigEntry,
     ConfigResource,
@@ -43,27 +44,47 @@ CONNECTOR = """
 """
 
 
-class Cluster(KafkaCluster):
-    def __init__(self, supervisor: Supervisor, jars: Path, folder: Path) -> None:
-        super().__init__(supervisor, Credentials(folder / "credentials"), size=3)
-        self.jars = jars
-        self.folder = folder
-        self.start(jars, folder)
-        self.superuser = self.brokers[0].superuser_config()
-        # Kafka creates its internal topics at their first use, which needs all brokers.
-        Producer(self.superuser | {"transactional.id": "first"}).init_transactions(60)
-        with closing(Consumer(self.superuser | {"group.id": "first"})) as consumer, suppress(KafkaException):
-            consumer.committed([TopicPartition("first", 0)], 60)
-        self.brokers[2].process.stop()
-        until("the broker to leave", lambda: self.has_dropped(self.brokers[2]))
-        self.admin = self.brokers[0].admin()
+def start_cluster(supervisor: Supervisor, jars: Path, folder: Path) -> dict[str, Any]:
+    """Returns the arguments of `Cluster` as plain values, which pytest-xdist can send to its workers."""
+    kafka = KafkaCluster(supervisor, Credentials(folder / "credentials"), size=3)
+    kafka.start(jars, folder)
+    superuser = kafka.brokers[0].superuser_config()
+
+    # Kafka creates its internal topics at their first use, which needs all brokers.
+    Producer(superuser | {"transactional.id": "first"}).init_transactions(60)
+    with closing(Consumer(superuser | {"group.id": "first"})) as consumer, suppress(KafkaException):
+        consumer.committed([TopicPartition("first", 0)], 60)
+    kafka.brokers[2].process.stop()
+    until("the broker to leave", lambda: kafka.has_dropped(kafka.brokers[2]))
+
+    return {
+        "jars": str(jars),
+        "folder": str(folder),
+        "bootstrap": f"{HOST}:{kafka.brokers[0].proxy.port}",
+        "superuser": superuser,
+        "login": kafka.login("placeholder"),
+    }
+
+
+class Cluster:
+    """One worker's connection to the shared cluster."""
+
+    def __init__(
+        self, jars: str, folder: str, bootstrap: str, superuser: dict[str, Any], login: dict[str, str]
+    ) -> None:
+        self.jars = Path(jars)
+        self.folder = Path(folder)
+        self.bootstrap = bootstrap
+        self.superuser = superuser
+        self.login = login
+        self.admin = AdminClient(superuser)
 
 
 class Outbox(Installation):
     """`topic` has one of its two replicas on the stopped broker. `healthy` keeps the default settings."""
 
     def __init__(self, cluster: Cluster, mode: str, logs: Path) -> None:
-        super().__init__(logs, f"{HOST}:{cluster.brokers[0].proxy.port}")
+        super().__init__(logs, cluster.bootstrap)
         self.cluster = cluster
         self.mode = mode
         self.topic = f"{self.name}.troubled"
@@ -89,11 +110,11 @@ class Outbox(Installation):
     def _create_login(self) -> None:
         for resource in (ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID):
             self._add_acl(resource, "*", AclOperation.ALL, AclPermissionType.ALLOW)
-        self.cluster.credentials.passwords[self.name] = self.name
         scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
         login = UserScramCredentialUpsertion(self.name, scram, self.name.encode())
         self.cluster.admin.alter_user_scram_credentials([login])[self.name].result()
-        for name, value in self.cluster.login(self.name).items():
+        settings = self.cluster.login | {"sasl.username": self.name, "sasl.password": self.name}
+        for name, value in settings.items():
             self.environment[f"BREW__KAFKA__CLIENT__{name.replace('.', '_').upper()}"] = value
 
     def _create_connector(self) -> None:

@@ -1,0 +1,41 @@
+"""The options and fixtures that the Python suites share."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from harness.application import Application
+from harness.installation import empty_folder
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--cases", default="", help="a regular expression that selects tests by case name")
+    parser.addoption("--logs", default="target/test-logs", help="gets one subfolder for each test")
+
+
+def case_name(test: pytest.Item) -> str:
+    """`test_timer_fires[cdc]` is `timer_fires/cdc`, and `test_setting[flush/cdc]` is `flush/cdc`."""
+    function, _, parameters = test.name.removeprefix("test_").removesuffix("]").partition("[")
+    return parameters if "/" in parameters else f"{function}/{parameters}".removesuffix("/")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """pytest exits with status 5 if no test remains."""
+    deselected = [test for test in items if not re.search(config.option.cases, case_name(test))]
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = [test for test in items if test not in deselected]
+
+
+@pytest.fixture
+def logs(request: pytest.FixtureRequest) -> Path:
+    folder = empty_folder(Path(request.config.option.logs, case_name(request.node)))
+    print(f"logs in {folder}")
+    return folder
+
+
+@pytest.fixture
+def app(logs: Path) -> Iterator[Application]:
+    with Application(logs) as application:
+        yield application

@@ -1,0 +1,1 @@
+"""The Kafka half of the operations matrix."""

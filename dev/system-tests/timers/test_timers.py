@@ -1,0 +1,181 @@
+"""Tests timers under load, races and crashes. The Kafka suite has the publish modes.
+
+The last test crashes the Postgres server, which must be the local one of `make test-timers`.
+"""
+
+import json
+import os
+import random
+import signal
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing, suppress
+from functools import partial
+from time import sleep
+from typing import Any
+
+import psycopg
+from confluent_kafka import Consumer, TopicPartition
+
+from harness.application import Application
+from harness.installation import admin_page, until
+
+RACES = 10_000
+WRITERS = 8
+IS_DRAINED = (
+    "select not exists (table outbox_timers) and not exists (select from outbox where published_at is null)"
+)
+
+
+def published(app: Application) -> list[Any]:
+    settings = {"bootstrap.servers": app.environment["KAFKA_BROKERS"], "group.id": "test"}
+    with closing(Consumer(settings)) as consumer:
+        partitions = [TopicPartition(app.name, number, 0) for number in range(6)]
+        total = sum(consumer.get_watermark_offsets(partition)[1] for partition in partitions)
+        consumer.assign(partitions)
+        records = consumer.consume(total, 60)
+        assert len(records) == total
+        return records
+
+
+def race(app: Application, writer: int) -> None:
+    """Schedules ten timers at a time, and cancels each about when it fires. A crash repeats the unfinished steps."""
+    pauses = random.Random(writer)
+    steps: list[str] = []
+    for first in range(writer * 10, RACES, WRITERS * 10):
+        steps.append(f"""
+            with new as (insert into races select generate_series({first}, {first + 9}) on conflict do nothing returning n)
+            select outbox_schedule(n::text, now(), 'a{writer}-' || n % 3, '{app.name}', to_jsonb(n)) from new""")
+        cancel = "update races set is_cancelled = outbox_cancel(n::text) where is_cancelled is null and n ="
+        steps += [f"{cancel} {number}" for number in range(first, first + 10)]
+    steps.reverse()
+    while steps:
+        options = "-c synchronous_commit=on"
+        with (
+            suppress(psycopg.OperationalError),
+            psycopg.connect(app.url, autocommit=True, options=options) as database,
+        ):
+            while steps:
+                database.execute(steps[-1].encode())
+                steps.pop()
+                sleep(pauses.uniform(0, 0.03))
+        sleep(0.2)
+
+
+def reconnects(app: Application) -> bool:
+    with suppress(psycopg.OperationalError):
+        app.reconnect()
+        return True
+    return False
+
+
+def use_publisher_role(app: Application) -> None:
+    """Later programs log in with a role that has the publisher's grants and owns no table."""
+    app.sql(f"create role {app.name} login password 'test'")
+    app.run(f"outbox-publisher migrate --publisher-role {app.name}")
+    address = app.environment["DATABASE_URL"].split("@")[1]
+    app.environment["DATABASE_URL"] = f"postgres://{app.name}:test@{address}"
+    app.environment["BREW__UPKEEP__ENABLED"] = "false"
+
+
+def test_timer_wakes_a_sleeping_tenant(app: Application) -> None:
+    app.environment["DATABASE_URL"] += "?schema=tenant_*"
+    app.sql("create schema tenant_a; create schema tenant_b")
+    use_publisher_role(app)
+    publisher = app.start("outbox-publisher")
+    until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
+    due = app.sql("select now() + interval '3 seconds'")
+    app.sql(f"select tenant_b.outbox_schedule('k', '{due}', 'a', '{app.name}', '1')")
+    until("the event", lambda: app.sql("select published_at from tenant_b.outbox"))
+    assert app.sql("select created_at from tenant_b.outbox") >= due
+
+
+def test_drain_retries_timers_after_an_error(app: Application) -> None:
+    use_publisher_role(app)
+    app.sql(f"revoke select on outbox_timers from {app.name}")
+    # The grant is not needed without timers.
+    app.run("outbox-publisher --exit-when-drained")
+    app.sql(f"select outbox_schedule('k', now(), 'a', '{app.name}', '1')")
+    app.sql(f"select outbox_append('b', '{app.name}', '2')")
+    app.start("outbox-publisher --exit-when-drained")
+    until("the ordinary event", lambda: app.sql("select published_at from outbox"))
+    app.sql(f"grant select on outbox_timers to {app.name}")
+    until("the timer", lambda: app.sql(IS_DRAINED))
+    assert sorted(record.value() for record in published(app)) == [b"1", b"2"]
+
+
+def test_overdue_timer_is_reported_and_can_be_cancelled(app: Application) -> None:
+    with psycopg.connect(app.url) as writer:
+        late = f"now() - interval '2 minutes', 'a', '{app.name}', '1'"
+        app.sql(f"select outbox_schedule('one', {late}), outbox_schedule('<two>', {late})")
+        writer.execute("select outbox_lock_all_aggregates()")
+        publisher = app.start("outbox-publisher")
+        console = app.start_console()
+        until("the banner", lambda: "overdue timers" in admin_page(console, "/"))
+        until(
+            "the metric", lambda: 'lateness_seconds{source="default"} 1' in admin_page(publisher, "/metrics")
+        )
+        assert "over a minute late" in app.run("outbox-publisher doctor", status=1)
+        assert [timer["overdue"] for timer in json.loads(app.run("brewctl outbox timers a --json"))] == [
+            True,
+            True,
+        ]
+        assert "two" in admin_page(console, "/timers") and "<two>" not in admin_page(console, "/timers")
+        publisher.stop()
+        writer.commit()
+        app.run("brewctl outbox cancel-timer one --why test")
+        app.run("brewctl outbox cancel-timer one --why test", status=1)
+        assert "No timers" in admin_page(
+            console, "/timers/cancel", f"source={app.name}&key=<two>&reason=test"
+        )
+        assert admin_page(console, "/audit").count("cancel-timer") == 2
+        app.run("outbox-publisher doctor")
+
+
+def test_slow_many_due_timers_do_not_stop_other_events(app: Application) -> None:
+    app.sql(f"""select outbox_lock_all_aggregates();
+                insert into outbox_timers (key, due_at, aggregate_id, topic, payload)
+                select n, now(), n % 20000, '{app.name}', to_jsonb(n) from generate_series(1, 100000) n""")
+    for _ in range(2):
+        app.start("outbox-publisher")
+    until("the first timers", lambda: app.sql("select true from outbox limit 1"))
+    for aggregate in range(3):
+        row = app.sql(f"select outbox_append('{aggregate}', '{app.name}', '0')")
+        until("an ordinary event", partial(app.sql, f"select published_at from outbox where id = {row}"))
+    assert app.sql("select count(*) from outbox_timers") > 0, "the events waited for the timers"
+    until("the timers", lambda: app.sql(IS_DRAINED), 240)
+    in_order = (
+        "select array(select payload::int from outbox where payload <> '0' order by aggregate_id::int, id)"
+    )
+    assert app.sql(in_order) == sorted(range(1, 100_001), key=lambda number: number % 20000)
+
+
+def test_slow_cancels_race_against_firing(app: Application) -> None:
+    with ThreadPoolExecutor(WRITERS) as pool:
+        app.sql(
+            "set synchronous_commit = on; create table races (n integer primary key, is_cancelled boolean)"
+        )
+        publishers = [app.start("outbox-publisher") for _ in range(2)]
+        writers = [pool.submit(race, app, writer) for writer in range(WRITERS)]
+        faults = 0
+        while wait(writers, 2).not_done:
+            faults += 1
+            if faults % 3:
+                publishers[faults % 2].kill()
+                publishers[faults % 2].start()
+            else:
+                # Postgres ends every session and recovers from its WAL when one backend is killed.
+                until("Postgres", partial(reconnects, app))
+                os.kill(app.database.info.backend_pid, signal.SIGKILL)
+        for writer in writers:
+            writer.result()
+        until("Postgres", partial(reconnects, app))
+        until("the outbox", lambda: app.sql(IS_DRAINED))
+        fired = app.sql("select array(select n from races where not is_cancelled order by n)")
+        cancelled = app.sql("select count(*) from races where is_cancelled")
+        print(
+            f"{len(fired)} fired and {cancelled} cancelled, through {faults // 3} crashes and {faults} faults in all"
+        )
+        assert len(fired) + cancelled == RACES and min(len(fired), cancelled) > RACES / 20 and faults >= 6
+        assert app.sql("select array(select payload::integer from outbox order by 1)") == fired
+        rows = {(int(record.value()), dict(record.headers())["outbox-id"]) for record in published(app)}
+        assert sorted(number for number, _ in rows) == fired
