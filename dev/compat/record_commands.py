@@ -1,6 +1,8 @@
-"""Prints a command line for every command, flag and enumerated value in the binaries' help.
+"""Records a command line for every command, flag and enumerated value in the binaries' help.
 
-Usage: record_commands.py BINARIES
+The lines that an earlier release's fixtures already have are left out.
+
+Usage: record_commands.py BINARIES FIXTURES
 """
 
 import re
@@ -8,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, run
+from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, RECEIVER, run
 
 # The baseline accepts these without listing them.
 HIDDEN = [
@@ -83,13 +85,18 @@ def command_lines(binaries: Path, words: list[str]) -> Iterator[str]:
             yield from command_lines(binaries, [*words, name])
 
 
-def main(binaries: Path) -> None:
-    programs = ["brew", ORDERS, INVENTORY, PAYMENTS, GATEWAY, PUBLISHER]
-    for line in [line for program in programs for line in command_lines(binaries, [program])] + HIDDEN:
+def main(binaries: Path, fixtures: Path) -> None:
+    earlier = [file for file in fixtures.parent.glob("*/commands.txt") if file.parent != fixtures]
+    known = {line for file in earlier for line in file.read_text(encoding="utf-8").splitlines()}
+    programs = ["brew", ORDERS, INVENTORY, PAYMENTS, GATEWAY, PUBLISHER, RECEIVER]
+    lines = [line for program in programs for line in command_lines(binaries, [program])] + HIDDEN
+    added = [line for line in lines if line not in known]
+
+    for line in added:
         program, *arguments = line.split()
         run(binaries / program, *arguments, "--help")
-        print(line)
+    (fixtures / "commands.txt").write_text("".join(f"{line}\n" for line in added), encoding="utf-8")
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).resolve())
+    main(*(Path(argument).resolve() for argument in sys.argv[1:]))

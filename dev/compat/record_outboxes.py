@@ -17,7 +17,7 @@ from typing import Any
 
 from confluent_kafka import Consumer, TopicPartition
 
-from record_shop import PARTITIONS, dump_database
+from record_shop import PARTITIONS, Outputs, describe_fields, dump_database, write_fixture
 from shop import PUBLISHER, Shop, run, wait_until
 
 PROGRESS_PARTITIONS = 4
@@ -49,8 +49,16 @@ class Outbox:
         run("psql", "-Xc", f'create database "{name.replace("-", "_")}"', shop.postgres)
         self.run("brew", f"topics --topic {self.topic} --outbox {self.name}")
 
-    def run(self, program: str, arguments: str, **env: str) -> None:
-        run(self.binaries / program, *arguments.split(), env=self.env | env)
+    def run(self, program: str, arguments: str, **env: str) -> str:
+        return run(self.binaries / program, *arguments.split(), env=self.env | env)
+
+    def json_fields(self, *commands: str) -> Outputs:
+        """A command belongs to `brew`, unless it starts with the publisher's name."""
+        outputs = {}
+        for command in commands:
+            program = PUBLISHER if command.startswith(PUBLISHER) else "brew"
+            outputs[command] = describe_fields(self.run(program, f"{command.removeprefix(PUBLISHER)} --json"))
+        return outputs
 
     def sql(self, statement: str) -> str:
         return run("psql", "-XAtc", statement, self.url).strip()
@@ -201,12 +209,12 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
         for name, scenario in scenarios.items():
             outbox = Outbox(shop, binaries, fixtures.name, name)
             scenario(outbox)
-            (fixtures / f"outboxes/{name}.sql").write_text(dump_database(outbox.url), encoding="utf-8")
+            write_fixture(fixtures / f"outboxes/{name}.sql", dump_database(outbox.url))
             progress = read_committed(shop.brokers, f"brew.progress.{outbox.name}", PROGRESS_PARTITIONS)
             records = {"progress": list(progress), "at_dump": outbox.records()}
             outbox.drain()
             records["drained"] = outbox.records()
-            (fixtures / f"outboxes/{name}.json").write_text(json.dumps(records) + "\n", encoding="utf-8")
+            write_fixture(fixtures / f"outboxes/{name}.json", json.dumps(records) + "\n")
 
 
 if __name__ == "__main__":

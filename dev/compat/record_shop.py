@@ -124,13 +124,7 @@ class Scenario:
         self.stop(ORDERS)
 
     def json_fields(self, *commands: str) -> Outputs:
-        outputs = {}
-        for command in commands:
-            fields: dict[str, list[str]] = {}
-            for path, kind in sorted(set(field_types("$", json.loads(self.brew(f"{command} --json"))))):
-                fields.setdefault(path, []).append(kind)
-            outputs[command] = {path: "|".join(kinds) for path, kinds in fields.items()}
-        return outputs
+        return {command: describe_fields(self.brew(f"{command} --json")) for command in commands}
 
     def json_while_stopped(self) -> Outputs:
         unpublished = self.sql(ORDERS, "select id from outbox where published_at is null order by id")
@@ -186,6 +180,25 @@ class JaegerStub(BaseHTTPRequestHandler):
         self.wfile.write((HERE / "jaeger_response.json").read_bytes())
 
 
+def describe_fields(output: str) -> dict[str, str]:
+    fields: dict[str, list[str]] = {}
+    for path, kind in sorted(set(field_types("$", json.loads(output)))):
+        fields.setdefault(path, []).append(kind)
+    return {path: "|".join(kinds) for path, kinds in fields.items()}
+
+
+def store_json_fields(fixtures: Path, sections: dict[str, Outputs]) -> None:
+    """Replaces `sections` in json_fields.json, and keeps the sections of the other recorders."""
+    file = fixtures / "json_fields.json"
+    stored = json.loads(file.read_bytes()) if file.exists() else {}
+    write_fixture(file, json.dumps(stored | sections, indent=2) + "\n")
+
+
+def write_fixture(file: Path, text: str) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text, encoding="utf-8")
+
+
 def field_types(path: str, value: object) -> Iterator[tuple[str, str]]:
     yield path, TYPES.get(type(value), "null")
     if isinstance(value, dict):
@@ -219,8 +232,8 @@ def is_consumed(brokers: str) -> bool:
     )
 
 
-def read_records(brokers: str, topic: str) -> Iterator[dict[str, object]]:
-    committed = {group: committed_offsets(brokers, group, topic) for group in GROUPS[topic]}
+def read_records(brokers: str, topic: str, groups: list[str]) -> Iterator[dict[str, object]]:
+    committed = {group: committed_offsets(brokers, group, topic) for group in groups}
     with kafka_client(brokers, "fixtures") as client:
         for partition, end in enumerate(end_offsets(brokers, topic)):
             client.assign([TopicPartition(topic, partition, 0)])
@@ -259,16 +272,16 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
             f"databases/{service.replace('-', '_')}.sql": dump_database(shop.database_url(service))
             for service in (ORDERS, INVENTORY, PAYMENTS, GATEWAY)
         }
-        records = [record for topic in GROUPS for record in read_records(shop.brokers, topic)]
+        records = [record for topic in GROUPS for record in read_records(shop.brokers, topic, GROUPS[topic])]
         files["records.jsonl"] = "".join(json.dumps(record) + "\n" for record in records)
         outputs = {
             "stopped": scenario.json_while_stopped(),
             "running": scenario.json_while_running(),
             "standalone": scenario.json_without_shop(),
         }
-        files["json_fields.json"] = json.dumps(outputs, indent=2) + "\n"
+    store_json_fields(fixtures, outputs)
     for name, text in files.items():
-        (fixtures / name).write_text(text, encoding="utf-8")
+        write_fixture(fixtures / name, text)
 
 
 if __name__ == "__main__":

@@ -1,22 +1,29 @@
 #!/usr/bin/env bash
 # Rewrites the baseline's fixtures with its binaries. Needs the server and client programs of Postgres 15.
+# Usage: regenerate.sh [RECORDER...], where a recorder is shop, outboxes, connector, timers or receiver.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=dev/compat/baseline.sh
 source dev/compat/baseline.sh
 
-export_baseline
+# By default, record only the kinds of state that the baseline has introduced.
+(($# > 0)) || set -- connector timers receiver
+
 build_baseline
 make "${CARGO_TARGET_DIR:-target}/python/bin/ready"
 
 fixtures=dev/compat/fixtures/$BASELINE
-mkdir -p "$fixtures"/{databases,outboxes,settings}
-cp "$BASELINE_SOURCE/crates/brew-outbox/examples/library.rs" "$fixtures/"
-for service in "$BASELINE_SOURCE"/services/*; do
-    cp "$service/config/default.toml" "$fixtures/settings/$(basename "$service").toml"
+mkdir -p "$fixtures/settings"
+git show "$BASELINE:crates/brew-outbox/examples/library.rs" >"$fixtures/library.rs"
+# The shop's upgrade test starts each service with its release's settings.
+services=(outbox-publisher inbox-receiver)
+[[ " $* " != *" shop "* ]] || services+=(order-service inventory-service payment-service payment-gateway)
+for service in "${services[@]}"; do
+    git show "$BASELINE:services/$service/config/default.toml" >"$fixtures/settings/$service.toml"
 done
-python3 dev/compat/record_commands.py "$BASELINE_BIN" >"$fixtures/commands.txt"
-for script in record_shop record_outboxes; do
+python3 dev/compat/record_commands.py "$BASELINE_BIN" "$fixtures"
+
+for recorder in "$@"; do
     BREW_POSTGRES=system "$BASELINE_BIN/brew" local run --profile compat-fixtures --fast -- \
-        "$TARGET/python/bin/python" "dev/compat/$script.py" "$BASELINE_BIN" "$WORK/logs/fixtures" "$fixtures"
+        "$TARGET/python/bin/python" "dev/compat/record_$recorder.py" "$BASELINE_BIN" "$WORK/logs/fixtures" "$fixtures"
 done

@@ -14,6 +14,7 @@ INVENTORY = "inventory-service"
 PAYMENTS = "payment-service"
 GATEWAY = "payment-gateway"
 PUBLISHER = "outbox-publisher"
+RECEIVER = "inbox-receiver"
 
 
 def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
@@ -122,6 +123,8 @@ class Shop:
                 "SOURCES__INVENTORY__URL": self.database_url(INVENTORY),
                 "SOURCES__PAYMENTS__URL": self.database_url(PAYMENTS),
             }
+        if name == RECEIVER:
+            return settings | {"DATABASE__URL": self.database_url(name)}
         if name == PAYMENTS:
             settings["GATEWAY__URL"] = f"http://{self.gateway}"
         return settings | {"DATABASE__URL": self.database_url(name), "GRPC__ADDRESS": address}

@@ -46,11 +46,12 @@ async fn brewctl_rejects_an_invalid_command_line_even_if_it_ends_with_the_help_f
 #[tokio::test]
 async fn current_binaries_load_every_settings_file_of_earlier_releases() {
     let admin = serve_http("ready").await;
-    let services =
-        ["order-service", "inventory-service", "payment-service", "payment-gateway", "outbox-publisher"];
-    for (release, name) in RELEASES.into_iter().flat_map(|release| services.map(|name| (release, name))) {
-        let file = fixture_path(release, &format!("settings/{name}.toml"));
-        let arguments = ["--config", file.as_str(), "healthcheck"];
+    let folders = RELEASES.map(|release| std::fs::read_dir(fixture_path(release, "settings")).unwrap());
+    for entry in folders.into_iter().flatten() {
+        let path = entry.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        let file = path.to_str().unwrap();
+        let arguments = ["--config", file, "healthcheck"];
         let output = run_to_end(&binary(name), &arguments, &[("BREW__ADMIN__ADDRESS", admin.as_str())]).await;
         assert!(output.status.success(), "{file}: {}", String::from_utf8_lossy(&output.stderr));
     }

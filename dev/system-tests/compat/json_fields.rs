@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::{Brew, RELEASES, fixture, serve_http};
+use crate::{Brew, SHOP_RELEASES, fixture, serve_http};
 
 /// Maps a path such as `$[].cancel_reason` to its types, such as `null|string`.
 type Fields = BTreeMap<String, String>;
@@ -24,11 +24,7 @@ pub(crate) async fn check(brew: &Brew, releases: &[&str], section: &str) {
             // Allow null in the output of `bench`, because some figures cannot be measured on every machine or server.
             let allow_null = command.starts_with("bench ");
             let changes = breaking_changes(baseline, output, allow_null);
-            assert!(
-                changes.is_empty(),
-                "{release}: brew {command} --json:\n{}\n{output:#}",
-                changes.join("\n")
-            );
+            assert!(changes.is_empty(), "{release}: {command} --json:\n{}\n{output:#}", changes.join("\n"));
         }
     }
 }
@@ -84,7 +80,7 @@ async fn standalone_brewctl_commands_keep_the_json_fields_of_earlier_releases() 
     let mut brew = Brew::new();
     brew.env.insert("BREW_OUTBOX_URL", database.url);
     brew.env.insert("JAEGER_URL", format!("http://{jaeger}"));
-    check(&brew, &RELEASES, "standalone").await;
+    check(&brew, &SHOP_RELEASES, "standalone").await;
 }
 
 #[test]

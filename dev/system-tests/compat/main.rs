@@ -3,10 +3,13 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod commands;
+mod connector;
 mod databases;
 mod json_fields;
 mod outboxes;
+mod receiver;
 mod records;
+mod timers;
 mod upgrade;
 
 use std::{
@@ -23,7 +26,9 @@ use tokio::{
 };
 
 /// The released commits, oldest first. Each has a folder of fixtures.
-const RELEASES: [&str; 3] = ["f8d4d0e", "b08a9ce", "e03927b"];
+const RELEASES: [&str; 4] = ["f8d4d0e", "b08a9ce", "e03927b", "44ceb01"];
+/// The releases whose fixtures include the shop. Version 1.2.0 did not change the shop's own tables.
+const SHOP_RELEASES: [&str; 3] = ["f8d4d0e", "b08a9ce", "e03927b"];
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the path of a workspace binary. `make test` builds every binary into the same directory as the `brew`
@@ -49,7 +54,8 @@ fn brokers() -> String {
     std::env::var("BREW_TEST_KAFKA").expect("run the tests with `make test`")
 }
 
-/// Runs the `brew` binary (another name for `brewctl`) against the test servers, in a temporary working directory.
+/// Runs `brew` (another name for `brewctl`) and the publisher against the test servers, in a temporary working
+/// directory.
 struct Brew {
     folder: PathBuf,
     env: BTreeMap<&'static str, String>,
@@ -67,22 +73,35 @@ impl Brew {
         Self { folder, env }
     }
 
-    /// Returns the standard output of a command that must succeed.
     async fn run(&self, arguments: &str) -> String {
-        let mut command = Command::new(binary("brew"));
+        self.run_program("brew", arguments).await
+    }
+
+    async fn run_publisher(&self, arguments: &str) -> String {
+        self.run_program("outbox-publisher", arguments).await
+    }
+
+    /// Returns the standard output of a command that must succeed.
+    async fn run_program(&self, program: &str, arguments: &str) -> String {
+        let mut command = Command::new(binary(program));
         command.args(arguments.split(' ')).current_dir(&self.folder).kill_on_drop(true);
         command.env_remove("BREW_OUTBOX_URL").envs(&self.env);
         let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await;
-        let output = output.unwrap_or_else(|_| panic!("brew {arguments} timed out")).unwrap();
+        let output = output.unwrap_or_else(|_| panic!("{program} {arguments} timed out")).unwrap();
         let stdout = String::from_utf8(output.stdout).unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "brew {arguments}: {stdout}{stderr}");
+        assert!(output.status.success(), "{program} {arguments}: {stdout}{stderr}");
         stdout
     }
 
-    async fn json(&self, arguments: &str) -> Value {
-        let stdout = self.run(&format!("{arguments} --json")).await;
-        serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("brew {arguments}: {error}: {stdout}"))
+    /// Runs a command with `--json`. The command belongs to `brew`, unless it starts with the publisher's name.
+    async fn json(&self, command: &str) -> Value {
+        let command = format!("{command} --json");
+        let stdout = match command.strip_prefix("outbox-publisher ") {
+            Some(arguments) => self.run_publisher(arguments).await,
+            None => self.run(&command).await,
+        };
+        serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{command}: {error}: {stdout}"))
     }
 }
 

@@ -8,18 +8,19 @@ use serde::Deserialize;
 use testkit::{TestDatabase, run_to_end};
 use tokio::time::Instant;
 
-use crate::{Brew, binary, brokers, fixture};
+use crate::{Brew, binary, fixture};
 
 /// A release that has fixtures of outboxes.
 #[derive(Clone, Copy)]
-struct Release {
-    commit: &'static str,
+pub(crate) struct Release {
+    pub(crate) commit: &'static str,
     /// The start of the names of its topics and outboxes.
     prefix: &'static str,
 }
 
 const V1_0: Release = Release { commit: "b08a9ce", prefix: "compat" };
 const V1_1: Release = Release { commit: "e03927b", prefix: "compat-e03927b" };
+pub(crate) const V1_2: Release = Release { commit: "44ceb01", prefix: "compat-44ceb01" };
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
@@ -32,9 +33,9 @@ struct Records {
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
-struct Stored {
-    key: String,
-    headers: Vec<(String, String)>,
+pub(crate) struct Stored {
+    pub(crate) key: String,
+    pub(crate) headers: Vec<(String, String)>,
     value_hex: String,
 }
 
@@ -58,42 +59,60 @@ async fn produce(topic: &str, records: &[Stored]) {
     producer.retire().await;
 }
 
-/// Loads the fixture `name`, migrates it and publishes its pending rows. Asserts that the topic then holds the same
-/// records as with the release, and returns the database.
-async fn finish(Release { commit, prefix }: Release, name: &str) -> TestDatabase {
+/// An outbox and its topic, as an earlier release left them.
+pub(crate) struct RestoredOutbox {
+    pub(crate) database: TestDatabase,
+    /// Runs commands on this outbox.
+    pub(crate) brew: Brew,
+    pub(crate) topic: String,
+    /// The records that the topic held after the release had finished the outbox's work.
+    pub(crate) expected: Vec<Stored>,
+}
+
+/// Loads the fixture `name` into a new database and new topics, without migrating it.
+pub(crate) async fn restore(Release { commit, prefix }: Release, name: &str) -> RestoredOutbox {
     let database = testkit::database(Vec::new()).await;
-    let mut brew = Brew::new();
     database.execute(&fixture(commit, &format!("outboxes/{name}.sql"))).await;
-    let records: Records = serde_json::from_str(&fixture(commit, &format!("outboxes/{name}.json"))).unwrap();
-    let topic = format!("{prefix}.{name}");
     let url = match name {
-        "bridge" | "debezium" => format!("{}?schema=box", database.url),
+        "bridge" | "connector" | "debezium" => format!("{}?schema=box", database.url),
         "tenant" => format!("{}?schema=tenant_*", database.url),
         _ => database.url.clone(),
     };
-    brew.env.insert("DATABASE_URL", url.clone());
+    let mut brew = Brew::new();
+    brew.env.insert("DATABASE_URL", url);
+    brew.env.insert("BREW__ADMIN__ADDRESS", "127.0.0.1:0".to_owned());
+
+    let records: Records = serde_json::from_str(&fixture(commit, &format!("outboxes/{name}.json"))).unwrap();
+    assert!(records.drained.len() > records.at_dump.len());
+    let topic = format!("{prefix}.{name}");
     brew.run(&format!("topics --topic {topic} --outbox {prefix}-{name}")).await;
     produce(&topic, &records.at_dump).await;
     produce(&format!("brew.progress.{prefix}-{name}"), &records.progress).await;
+    RestoredOutbox { database, brew, topic, expected: records.drained }
+}
 
-    let delivery = if name == "exactly-once" { name } else { "at-least-once" };
-    let env = [
-        ("DATABASE_URL", url.as_str()),
-        ("KAFKA_BROKERS", &brokers()),
-        ("BREW__SOURCES__DEFAULT__DELIVERY", delivery),
-    ];
-    for step in ["migrate", "--exit-when-drained", "doctor"] {
-        let run = run_to_end(&binary("outbox-publisher"), &[step], &env).await;
-        assert!(run.status.success(), "{run:?}");
-    }
+pub(crate) async fn read_topic(topic: &str) -> Vec<Stored> {
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    let sent = testkit::read(&topic).await.into_iter().map(|record| Stored {
+    let records = testkit::read(topic).await.into_iter().map(|record| Stored {
         key: text(record.key),
         headers: record.headers.into_iter().map(|(name, value)| (name, text(value))).collect(),
         value_hex: record.payload.iter().map(|byte| format!("{byte:02x}")).collect(),
     });
-    assert!(records.drained.len() > records.at_dump.len());
-    assert_eq!(sent.collect::<Vec<_>>(), records.drained);
+    records.collect()
+}
+
+/// Loads the fixture `name`, migrates it and publishes its pending rows. Asserts that the topic then holds the same
+/// records as with the release, and returns the database.
+async fn finish(release: Release, name: &str) -> TestDatabase {
+    let RestoredOutbox { database, mut brew, topic, expected } = restore(release, name).await;
+    let delivery = if name == "exactly-once" { name } else { "at-least-once" };
+    brew.env.insert("BREW__SOURCES__DEFAULT__DELIVERY", delivery.to_owned());
+
+    for step in ["migrate", "--exit-when-drained", "doctor"] {
+        brew.run_publisher(step).await;
+    }
+
+    assert_eq!(read_topic(&topic).await, expected);
     assert_eq!(brew.json("outbox status").await[0]["pending"], 0);
     database
 }

@@ -19,7 +19,7 @@ use crate::fixture;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
-struct StoredRecord {
+pub(crate) struct StoredRecord {
     topic: String,
     partition: i32,
     offset: i64,
@@ -30,6 +30,10 @@ struct StoredRecord {
     payload: String,
 }
 
+pub(crate) fn read(release: &str, file: &str) -> Vec<StoredRecord> {
+    fixture(release, file).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
 /// Writes the records of `release` to the shop's topics, which must exist and be empty, and commits the consumer
 /// groups' offsets.
 ///
@@ -37,10 +41,8 @@ struct StoredRecord {
 /// dead-lettered record again from its original topic and apply it. The test would then pass even if the redrive did
 /// nothing.
 pub(crate) async fn load(release: &str) {
-    let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) = fixture(release, "records.jsonl")
-        .lines()
-        .map(|line| serde_json::from_str::<StoredRecord>(line).unwrap())
-        .partition(|record| !record.consumed_by.is_empty());
+    let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) =
+        read(release, "records.jsonl").into_iter().partition(|record| !record.consumed_by.is_empty());
     let mut groups: BTreeMap<&str, Vec<&StoredRecord>> = BTreeMap::new();
     for record in &consumed {
         for group in &record.consumed_by {
@@ -56,7 +58,7 @@ pub(crate) async fn load(release: &str) {
 
 /// Writes `records` to Kafka, and asserts that each lands at its original partition and offset. The position must
 /// match, because dead letters and the stored operator decisions identify a record by its partition and offset.
-async fn produce(records: &[StoredRecord]) {
+pub(crate) async fn produce(records: &[StoredRecord]) {
     let mut producer = Producer::connect(&testkit::kafka(), "compat", TIMEOUT).await.unwrap();
     for stored in records {
         let record = Record {

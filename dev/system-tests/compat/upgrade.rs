@@ -9,7 +9,7 @@ use serde_json::json;
 use testkit::{Service, free_address, http_get, until};
 
 use crate::{
-    Brew, RELEASES, binary, brokers,
+    Brew, SHOP_RELEASES, binary, brokers,
     databases::{self, GATEWAY, INVENTORY, ORDERS, PAYMENTS, column, database},
     fixture_path, json_fields, records,
 };
@@ -40,7 +40,7 @@ const ORDER_8_NEVER_AUTHORIZED: &str = "order-8 | cancelled requested | released
 /// use those names.
 #[tokio::test]
 async fn shop_of_an_earlier_release_keeps_its_data_and_finishes_every_order_after_the_upgrade() {
-    for release in RELEASES {
+    for release in SHOP_RELEASES {
         let mut brew = Brew::new();
         // `local up` refuses servers that already hold a shop, so the `local reset` below deletes only what this test
         // created.

@@ -1,0 +1,108 @@
+"""Records a receiver's inbox and Kafka records, with a dead letter and the events that are held behind it.
+
+Usage: record_receiver.py BINARIES LOG_FOLDER FIXTURES
+"""
+
+import json
+import sys
+import threading
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from uuid import UUID
+
+from confluent_kafka import TopicPartition
+
+from record_outboxes import Outbox
+from record_shop import (
+    PARTITIONS,
+    committed_offsets,
+    dump_database,
+    end_offsets,
+    kafka_client,
+    read_records,
+    store_json_fields,
+    write_fixture,
+)
+from shop import PUBLISHER, RECEIVER, Shop, run, wait_until
+
+CONSUMER = "compat-cups"
+REJECTED_EVENT = ("cup-1", b"2")
+
+
+def start_handler(cleanup: ExitStack, inbox: str) -> str:
+    """Returns the URL of a handler that accepts every event except REJECTED_EVENT."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["content-length"]))
+            if (self.headers["ce-subject"], body) == REJECTED_EVENT:
+                self.send_response_only(422)
+            else:
+                event_id = UUID(self.headers["ce-id"])
+                run("psql", "-Xc", f"select inbox_accept('{CONSUMER}', '{event_id}')", inbox)
+                self.send_response_only(204)
+            self.end_headers()
+
+    server = cleanup.enter_context(HTTPServer(("127.0.0.1", 0), Handler))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    cleanup.callback(server.shutdown)
+    return f"http://127.0.0.1:{server.server_port}/events"
+
+
+def append(outbox: Outbox, key: str, *numbers: int) -> None:
+    for number in numbers:
+        outbox.sql(f"select outbox_append('{key}', '{outbox.topic}', '{number}')")
+
+
+def receive_all(outbox: Outbox, handler: str) -> None:
+    shop, topic = outbox.shop, outbox.topic
+    receiver = shop.start(outbox.binaries, RECEIVER, CONSUMER=CONSUMER, TOPICS=topic, HANDLER__URL=handler)
+    ends = end_offsets(shop.brokers, topic)
+    wait_until("all offsets are committed", lambda: committed_offsets(shop.brokers, CONSUMER, topic) == ends)
+    receiver.stop()
+
+
+def describe_group(brokers: str, topic: str) -> dict[str, object]:
+    with kafka_client(brokers, CONSUMER) as client:
+        positions = client.committed([TopicPartition(topic, n) for n in range(PARTITIONS)], 30)
+    committed = [position for position in positions if position.offset >= 0]
+    [metadata] = {position.metadata for position in committed}
+    offsets = {position.partition: position.offset for position in committed}
+    return {"offsets": {topic: offsets}, "metadata": metadata}
+
+
+def main(binaries: Path, logs: Path, fixtures: Path) -> None:
+    with ExitStack() as cleanup:
+        shop = Shop(cleanup, logs)
+        outbox = Outbox(shop, binaries, fixtures.name, "receiver")
+        outbox.migrate()
+        inbox = shop.database_url(RECEIVER)
+        run("psql", "-Xc", "create database inbox_receiver", shop.postgres)
+        outbox.run(PUBLISHER, "migrate --inbox --no-outbox", DATABASE_URL=inbox)
+
+        append(outbox, "cup-1", 1, 2, 3, 4)
+        append(outbox, "cup-2", 1)
+        outbox.drain()
+        receive_all(outbox, start_handler(cleanup, inbox))
+
+        # These stay unread: a duplicate of an applied event, and a new event of each key.
+        outbox.run("brew", "outbox republish --aggregate cup-2 --since 1h --why duplicate")
+        append(outbox, "cup-1", 5)
+        append(outbox, "cup-2", 2)
+        outbox.drain()
+
+        records = [
+            *read_records(shop.brokers, outbox.topic, [CONSUMER]),
+            *read_records(shop.brokers, f"{outbox.topic}.{CONSUMER}.dlq", []),
+        ]
+        folder = fixtures / "receiver"
+        write_fixture(folder / "inbox.sql", dump_database(inbox))
+        write_fixture(folder / "records.jsonl", "".join(json.dumps(record) + "\n" for record in records))
+        write_fixture(folder / "group.json", json.dumps(describe_group(shop.brokers, outbox.topic)) + "\n")
+        outbox.env["DATABASE_URL"] = inbox
+        store_json_fields(fixtures, {"receiver": outbox.json_fields(f"dlq list --of {CONSUMER}")})
+
+
+if __name__ == "__main__":
+    main(*(Path(argument).resolve() for argument in sys.argv[1:]))
