@@ -19,7 +19,8 @@ export_baseline() {
     local partial=$BASELINE_SOURCE.partial
     rm -rf "$partial"
     mkdir -p "$partial"
-    git archive "$BASELINE" | tar -x -C "$partial"
+    # With the commit's file times, Cargo would reuse what a later tree had built before its version was raised.
+    git archive "$BASELINE" | tar -xm -C "$partial"
     # Cargo identifies a workspace crate by its name, version and relative path. With the same version, the baseline's
     # crates would share fingerprints and artifacts with the current ones.
     if grep -qxF "$(grep -m1 '^version = ' Cargo.toml)" "$partial/Cargo.toml"; then
