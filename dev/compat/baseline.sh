@@ -41,7 +41,8 @@ cargo_in() (
 build_baseline() {
     if [[ -z ${BREW_BASELINE_BIN:-} ]]; then
         export_baseline
-        cargo_in "$BASELINE_SOURCE" "$BASELINE_TARGET" build --locked --workspace --bins
+        # Selecting fewer packages would change the dependencies' features, and Cargo would compile them again.
+        CARGO_INCREMENTAL=0 cargo_in "$BASELINE_SOURCE" "$BASELINE_TARGET" build --locked --workspace --bins
     fi
     if [[ ! -x $BASELINE_BIN/brew ]]; then
         echo "$BASELINE_BIN does not contain the baseline's binaries." >&2
