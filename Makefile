@@ -11,6 +11,8 @@ DEBEZIUM := $(TARGET)/debezium
 RELEASE = $(CARGO) build --release --workspace --bins --features inventory-service/jemalloc
 # Tests build the programs with bugs that can be switched on, to check that `brewctl verify` finds them.
 TESTED := --workspace --features runtime/seeded-bugs
+# With --examples, Cargo enables the same features as for tests, and so compiles each crate only once.
+BUILD_TESTED = $(CARGO) build $(TESTED) --bins --examples
 
 # One virtual environment holds all Python tools.
 VENV := $(TARGET)/python/bin
@@ -34,7 +36,7 @@ demo: build ## Crash a publisher and check that no event is lost (uses temporary
 
 BREW_TESTS := quick
 test: ## Run the main test suite on a temporary Postgres and Kafka
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@$(CARGO) test $(TESTED) --no-run
 	@CARGO=$(CARGO) BREW_TESTS=$(BREW_TESTS) $(BREW) local run --profile test --fast --jaeger -- dev/test.sh $(TESTED)
 
@@ -185,21 +187,21 @@ test-slow: ## Run the tests that `make test` leaves out (dev/slow_tests.txt)
 	@$(MAKE) test BREW_TESTS=slow
 
 test-cli: ## Run only the lab, storm and benchmark tests of the brew command
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@$(BREW) local run --profile test --fast --jaeger -- $(CARGO) test $(TESTED) --test cli
 
 test-console: $(VENV)/ready ## Test the web console in Chromium; SCREENSHOTS=<folder> saves every page
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@BREW=$(BREW) $(BREW) local run --profile console --fast -- $(PYTEST) crates/brew-console/tests/browser.py
 
 # BREW_FAULT_SEED repeats a run's random choices. BREW_FAULT_ROUNDS sets the number of rounds.
 # FAULTS selects the tests whose names contain one of its words.
 test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2 $(FAULTS)
 
 test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 14, 16 and 18 (needs micromamba)
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@CARGO=$(CARGO) dev/compat/postgres.sh $(TESTED)
 
 # The matrix runs on the oldest supported Postgres, and upgrades to the newest. CELLS=20 runs a random sample.
@@ -207,7 +209,7 @@ CONDA_POSTGRES ?= $(abspath $(TARGET))/postgres
 $(CONDA_POSTGRES)/%/bin/postgres:
 	@micromamba create --quiet --yes --prefix $(CONDA_POSTGRES)/$* --channel conda-forge postgresql=$*
 test-operations: $(CONDA_POSTGRES)/14/bin/postgres $(CONDA_POSTGRES)/18/bin/postgres ## Test every installation against routine database work (needs micromamba, pgbouncer)
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@BREW_OLD_POSTGRES_BIN=$(CONDA_POSTGRES)/14/bin BREW_NEW_POSTGRES_BIN=$(CONDA_POSTGRES)/18/bin $(addprefix BREW_CELLS=,$(CELLS)) \
 	    $(BREW) local run --profile operations --fast -- $(CARGO) test $(TESTED) --test administration -- --nocapture --test-threads 1
 
@@ -224,12 +226,12 @@ test-install: build ## Test the archive, `cargo install --git`, the Rust guide, 
 	@$(BREW) local run --profile install --fast -- install/test.sh $(PARTS)
 
 test-pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@$(BREW) local run --profile pooler --fast -- $(CARGO) test $(TESTED) --test pooler
 
 test-writers: $(VENV)/ready ## Test the psql, Python and Go writers from docs/outbox/writers.md
 	@go build -C docs/outbox/writers/go -o $(abspath $(TARGET))/writers/append .
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@PYTHON=$(abspath $(VENV))/python GO_WRITER=$(abspath $(TARGET))/writers/append \
 	    $(BREW) local run --profile writers --fast -- $(CARGO) test $(TESTED) --test writers
 
@@ -240,7 +242,7 @@ test-consumers: $(VENV)/ready ## Run the inbox self-test on the consumers from d
 	@go build -C $(CONSUMERS)/go -o consume .
 	@cd $(CONSUMERS)/node && npm install --silent --no-package-lock && npm run --silent check
 	@mvn --quiet --batch-mode --file $(CONSUMERS)/java/pom.xml dependency:copy-dependencies
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@PYTHON=$(abspath $(VENV))/python CONSUMERS=$(abspath $(CONSUMERS)) \
 	    $(BREW) local run --profile consumers --fast -- $(CARGO) test $(TESTED) --test consumers -- --test-threads 4
 
@@ -256,12 +258,12 @@ test-receiver: $(HANDLERS)/ready ## Test inbox-receiver with the example handler
 test-timers: ## Test timers in every publish mode, under races and crashes
 test-receiver: PYTEST_WORKERS := --numprocesses=5
 test-receiver test-timers: test-%: $(VENV)/ready
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast --jaeger -- \
 	    $(PYTEST) dev/system-tests/$* $(PYTEST_WORKERS) --logs=$(TARGET)/$*-logs --cases='$(CASES)'
 
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@PYTHON=$(VENV)/python PUBLISHER=$(TARGET)/debug/outbox-publisher BREW_KAFKA=embedded \
 	    $(BREW) local run --profile orms --fast -- dev/system-tests/orms.sh
 
@@ -269,7 +271,7 @@ $(DEBEZIUM)/ready: deploy/debezium/pom.xml
 	@rm -rf $(DEBEZIUM) && mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(DEBEZIUM)) && touch $@
 test-debezium: $(DEBEZIUM)/ready $(VENV)/ready ## Compare Brew's records with Debezium's, and test a handover
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) PYTHON=$(abspath $(VENV))/python \
 	    $(BREW) local run --profile debezium --fast -- $(CARGO) test $(TESTED) --test debezium
 
@@ -283,15 +285,15 @@ $(POSTGRES)/$(POSTGRES_VERSION)/ready:
 	    -Dartifact=io.zonky.test.postgres:embedded-postgres-binaries-linux-$(POSTGRES_ARCH):$(POSTGRES_VERSION)
 	@cd $(@D) && python3 -m zipfile -e embedded-*.jar . && tar xf postgres-*.txz && chmod -R a+rX . && touch ready
 test-failover: $(POSTGRES)/$(POSTGRES_VERSION)/ready ## Test a Postgres failover in CDC mode
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@BREW_POSTGRES=system BREW_POSTGRES_BIN=$(abspath $(<D))/bin $(BREW) local run --profile failover --fast -- \
 	    $(CARGO) test $(TESTED) --test failover
 
 KAFKA_JARS := $(or $(BREW_STATE),.brew)/kafka-4.1.0
 $(KAFKA_JARS)/complete:
-	@$(CARGO) build $(TESTED) --bins && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
+	@$(BUILD_TESTED) && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
 test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- \
 	    $(PYTEST) dev/system-tests/privileges/test_roles.py
 	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
@@ -304,14 +306,14 @@ $(KAFKA_3)/complete: dev/system-tests/kafka/kafka3.xml
 # CASES is a regular expression that selects cells by name, such as 'deny|/cdc'.
 KAFKA_VERSIONS ?= $(KAFKA_JARS) $(KAFKA_3)
 test-kafka: $(VENV)/ready $(addsuffix /complete,$(KAFKA_VERSIONS)) ## Test every publish mode under unusual topic settings, quotas and ACLs, on Kafka 4 and 3
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@for jars in $(KAFKA_VERSIONS); do KAFKA_JARS=$$jars BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
 	    $(PYTEST) dev/system-tests/kafka --numprocesses=4 --logs=$(TARGET)/kafka-logs --cases='$(CASES)' || exit; done
 
 # Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
 SOAK ?=
 test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (dev/soak/README.md)
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@$(HARNESS_PYTHON) dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
 
@@ -319,7 +321,7 @@ test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/com
 ROTATION_FILE := dev/system-tests/rotation/test_rotation.py
 ROTATION_TESTS = $(addprefix $(ROTATION_FILE)::,$(subst .,::,$(filter RotationTest%,$(ROTATION))))
 test-rotation: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop while its passwords, certificates, keys and tokens are replaced
-	@$(CARGO) build $(TESTED) --bins
+	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug POSTGRES_BIN=$(<D)/bin KAFKA_JARS=$(KAFKA_JARS) \
 	    $(PYTEST) $(or $(ROTATION_TESTS),$(ROTATION_FILE)) --logs=$(TARGET)/rotation --log-cli-level=INFO \
 	    $(filter-out RotationTest%,$(ROTATION))
