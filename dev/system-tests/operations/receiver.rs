@@ -2,8 +2,9 @@
 
 use events::header;
 use messaging::{Group, Headers, KafkaOptions, Record, admin};
+use nix::sys::signal::Signal;
 use testkit::{
-    Behaviour, Handler, PostedEvent, Service, TestDatabase, free_address, http_get, run_to_end, until,
+    Behaviour, Handler, PostedEvent, Server, Service, TestDatabase, free_address, http_get, run_to_end, until,
 };
 
 use crate::{
@@ -30,7 +31,10 @@ pub struct Application {
 impl Application {
     /// Starts the handler, but no receiver.
     pub async fn new() -> Self {
-        let database = testkit::database(inbox::migrations()).await;
+        Self::on(testkit::database(inbox::migrations()).await).await
+    }
+
+    async fn on(database: TestDatabase) -> Self {
         let consumer = database.name().to_owned();
         let mut kafka = testkit::kafka();
         kafka.partitions = 1;
@@ -209,4 +213,75 @@ async fn event_that_loses_its_proof_before_the_offset_passes_is_posted_again() {
 
     app.until_offset(4).await;
     assert_eq!(app.applied().await, ["a=1", "a=2", "b=4", "b=3"]);
+}
+
+#[tokio::test]
+async fn key_keeps_its_order_when_a_backend_crash_loses_an_asynchronous_commit() {
+    let Some(server) = Server::if_any().await else { return };
+    let app = Application::on(server.database(inbox::migrations()).await).await;
+    let until_applied = async |event: &str| {
+        until(event, async || app.applied().await.into_iter().find(|applied| applied == event)).await
+    };
+    // The retries of b=0 hold the offset back, so the stored offset cannot reveal the loss.
+    app.answer("0", 503);
+    app.send(&["b=0", "a=1"]).await;
+    let receiver = app.start_receiver(&[]);
+    until_applied("a=1").await;
+
+    app.database.execute("checkpoint").await;
+    server.stop_wal_writer().await;
+    app.send(&["a=2"]).await;
+    until_applied("a=2").await;
+    app.send(&["c=9"]).await;
+    until_applied("c=9").await;
+
+    // A frozen receiver gets no error from the crash.
+    receiver.signal(Signal::SIGSTOP);
+    server.kill_session().await;
+    assert_eq!(app.applied().await, ["a=1"]);
+    app.send(&["a=3"]).await;
+    receiver.signal(Signal::SIGCONT);
+
+    until_applied("a=3").await;
+    until_applied("c=9").await;
+    assert_eq!(app.applied().await, ["a=1", "a=2", "a=3", "c=9"]);
+}
+
+#[tokio::test]
+async fn doctor_prints_problems_and_their_fixes_as_json() {
+    let app = Application::on(testkit::database(Vec::new()).await).await;
+    let doctor = run_to_end(&program(RECEIVER), &["doctor", "--json"], &app.settings()).await;
+
+    assert_eq!(doctor.status.code(), Some(1), "{doctor:?}");
+    let findings: Vec<serde_json::Value> = serde_json::from_slice(&doctor.stdout).unwrap();
+    let missing_inbox = serde_json::json!({
+        "level": "problem",
+        "subject": "inbox",
+        "found": "the database has no current inbox",
+        "fix": "outbox-publisher migrate --inbox --no-outbox",
+    });
+    assert!(findings.contains(&missing_inbox), "{findings:?}");
+}
+
+#[tokio::test]
+async fn request_has_the_bearer_token_and_the_id_from_the_configured_header() {
+    let app = Application::new().await;
+    let headers = Headers::default().with("id", "from-debezium").with(header::EVENT_ID, "ignored");
+    testkit::send(&app.kafka, vec![Record { topic: &app.topic, key: b"a", payload: b"1", headers }]).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let (sender, mut requests) = tokio::sync::mpsc::channel(1);
+    let record = async move |headers: axum::http::HeaderMap| sender.send(headers).await.unwrap();
+    tokio::spawn(
+        axum::serve(listener, axum::Router::new().route("/", axum::routing::post(record))).into_future(),
+    );
+
+    let _receiver = app.start_receiver(&[
+        ("BREW__HANDLER__URL", &url),
+        ("BREW__HANDLER__TOKEN", "sesame"),
+        ("BREW__ID_HEADER", "id"),
+    ]);
+    let request = until("a request", async || requests.try_recv().ok()).await;
+    assert_eq!(request["authorization"], "Bearer sesame");
+    assert_eq!(request["ce-id"], inbox::event_uuid("from-debezium").to_string());
 }
