@@ -329,6 +329,9 @@ test-rotation: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)
 test-stack: ## Test the Compose stack with killed containers and a Kafka outage, then delete it
 	@bash deploy/stack_test.sh
 
+test-stack-order: ## Take one order through the Compose stack, then delete it
+	@bash deploy/stack_test.sh order
+
 ALERTS := deploy/prometheus
 test-alerts: ## Check and test the Prometheus alert rules (needs promtool)
 	@promtool check rules $(ALERTS)/alerts.yml && promtool test rules $(ALERTS)/alerts_test.yml

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of `cargo test ARGUMENT...` side by side. `make test` calls it inside `brew local run`.
 # BREW_TESTS selects the tests of slow_tests.txt (`slow`), or all the others (`quick`).
+# BREW_TEST_HALF, 1 or 2, selects every second one of them.
 #
 # Each worker has its own Postgres and Kafka, and runs one test at a time on them. Threads of one test binary cannot do
 # that: the shop's names are fixed, and an open transaction delays every relay on its server.
@@ -65,7 +66,8 @@ run() {
     mkdir "$RESULTS"
     touch "$RESULTS/summary"
     [[ $BREW_TESTS == slow ]] || "$CARGO" test --quiet "$@" --doc
-    "$CARGO" test --quiet "$@" --tests --config "target.'cfg(all())'.runner = ['''$SELF''', 'list']" >"$RESULTS/tests"
+    "$CARGO" test --quiet "$@" --tests --config "target.'cfg(all())'.runner = ['''$SELF''', 'list']" |
+        awk -v half="${BREW_TEST_HALF:-}" 'half == "" || NR % 2 == half % 2' >"$RESULTS/tests"
 
     local worker
     for ((worker = 2; worker <= workers; worker++)); do
