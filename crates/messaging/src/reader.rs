@@ -252,7 +252,8 @@ fn assigned_consumer(
         .set("queued.max.messages.kbytes", "2048")
         // The limit in bytes counts only values, and a dead letter can consist mostly of headers.
         .set("queued.min.messages", "2000")
-        .set("fetch.message.max.bytes", "131072")
+        // One fetch can exceed both limits, and its compressed records take many times their size in the queue.
+        .set("fetch.message.max.bytes", "32768")
         .set("fetch.queue.backoff.ms", "5");
     let (consumer, login) = plain_client::create(options, &config)?;
     let mut list = TopicPartitionList::new();
