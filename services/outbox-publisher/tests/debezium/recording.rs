@@ -121,7 +121,7 @@ async fn connector_line(client: &Client, case: &Case, prefix: &str) -> String {
 /// Returns the record of the row with this `Seq`, without the parts that differ between runs.
 fn record_of(records: &[Json], seq: &str) -> Json {
     let record =
-        records.iter().find(|record| record["header_list"][0][1].as_str().unwrap().contains(seq)).unwrap();
+        records.iter().find(|record| record["headers"]["id"].as_str().unwrap().contains(seq)).unwrap();
     let mut headers = record["header_list"].as_array().unwrap().clone();
     headers.retain(|header| !header[0].as_str().unwrap().starts_with("__debezium."));
     // The timestamp columns hold times in January 2020. A later timestamp is the time at which Debezium read the row.
