@@ -35,9 +35,7 @@ demo: build ## Crash a publisher and check that no event is lost (uses temporary
 	@$(BREW) demo
 
 BREW_TESTS := quick
-test: ## Run the main test suite on a temporary Postgres and Kafka
-	@$(BUILD_TESTED)
-	@$(CARGO) test $(TESTED) --no-run
+test: build-tests ## Run the main test suite on a temporary Postgres and Kafka
 	@CARGO=$(CARGO) BREW_TESTS=$(BREW_TESTS) $(BREW) local run --profile test --fast --jaeger -- dev/test.sh $(TESTED)
 
 ##@ Local servers
@@ -179,6 +177,9 @@ k8s-down: ## Delete the namespace and everything in it
 	@bash k8s/k8s.sh down
 
 ##@ Test suites (dev/README.md)
+
+build-tests: ## Build the main test suite without running it
+	@$(BUILD_TESTED) --tests
 
 test-unit: ## Run the tests that need no server
 	@$(CARGO) test $(TESTED) --lib
