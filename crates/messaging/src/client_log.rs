@@ -12,7 +12,7 @@ use telemetry::internal::Repeats;
 const EXPECTED: [&str; 2] =
     ["enable.gapless.guarantee is experimental", "property and will be ignored by this"];
 
-/// Shared by all clients, because librdkafka suppresses repeats only within a client, and Brew replaces a failed client.
+/// All clients share this. librdkafka suppresses repeats only within a client, and Brew replaces a failed client.
 pub(crate) static CONNECTION_FAILURES: LazyLock<Repeats> = LazyLock::new(Repeats::default);
 
 /// Logs one line from librdkafka at the matching level.

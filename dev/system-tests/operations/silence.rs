@@ -1,5 +1,5 @@
-//! A proxy loses its Postgres connections, and keeps those of its clients open. `make test-faults` has the same test for
-//! each publish mode.
+//! A proxy loses its Postgres connections without closing its client connections. `make test-faults` has the same test
+//! for each publish mode.
 
 use std::time::{Duration, Instant};
 

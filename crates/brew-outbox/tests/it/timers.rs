@@ -1,4 +1,4 @@
-//! Timers and follow-up events. `dev/system-tests/timers/test_timers.py` has the races, the crashes and the publish modes.
+//! Timers and follow-up events. `dev/system-tests/timers` has the races, the crashes and the publish modes.
 
 use std::time::{Duration, SystemTime};
 

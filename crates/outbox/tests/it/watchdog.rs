@@ -19,7 +19,8 @@ async fn lost_connections_fail_while_slow_and_idle_ones_stay_open() {
             testkit::until("a reply", async || (proxy.reply_bytes() > bytes_before).then_some(())).await;
             proxy.replies(Replies::Pass);
         };
-        let query = tokio::time::timeout(Duration::from_secs(60), client.batch_execute("select pg_sleep(1)"));
+        let query =
+            tokio::time::timeout(Duration::from_secs(60), client.batch_execute("select pg_sleep_for('1 s')"));
         let (result, ()) = tokio::join!(query, restore_replies);
         assert!(result.expect("the query hangs").unwrap_err().is_closed());
     };
@@ -30,7 +31,7 @@ async fn lost_connections_fail_while_slow_and_idle_ones_stay_open() {
         assert_fails("", Proxy::lose_connections),
         assert_fails("?sslmode=disable", |proxy| proxy.hold(|_| true)),
         assert_fails("", |proxy| proxy.replies(Replies::Lost)),
-        async { slow.batch_execute("select pg_sleep(25)").await.unwrap() },
+        async { slow.batch_execute("select pg_sleep_for('25 s')").await.unwrap() },
     );
     idle.batch_execute("select").await.unwrap();
 }
