@@ -29,7 +29,7 @@ help: ## List the targets
 	@awk -F ':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## /{printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## Build everything
-	@$(CARGO) build --workspace --bins && ln -sf brew $(BREW)ctl
+	@$(CARGO) build --workspace --bins $(BUILD_FLAGS) && ln -sf brew $(BREW)ctl
 
 demo: build ## Crash a publisher and check that no event is lost (uses temporary servers)
 	@$(BREW) demo

@@ -42,7 +42,9 @@ build_baseline() {
     if [[ -z ${BREW_BASELINE_BIN:-} ]]; then
         export_baseline
         # Selecting fewer packages would change the dependencies' features, and Cargo would compile them again.
-        CARGO_INCREMENTAL=0 cargo_in "$BASELINE_SOURCE" "$BASELINE_TARGET" build --locked --workspace --bins
+        # With the flags of `make build`, the baseline reuses its dependencies.
+        # shellcheck disable=SC2086
+        CARGO_INCREMENTAL=0 cargo_in "$BASELINE_SOURCE" "$BASELINE_TARGET" build --locked --workspace --bins ${BUILD_FLAGS:-}
     fi
     if [[ ! -x $BASELINE_BIN/brew ]]; then
         echo "$BASELINE_BIN does not contain the baseline's binaries." >&2
