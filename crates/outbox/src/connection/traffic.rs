@@ -28,14 +28,14 @@ struct State {
 impl Traffic {
     /// Must be called before the first byte of each connection attempt.
     pub(super) fn restart(&self) {
-        // The start-up message has no type, so it is given that of a request.
+        // The start-up message has no type byte. The server answers it like a Sync message.
         let sent = Messages { header: vec![SYNC], unread_body: 0 };
         *self.state() = State { sent, ..State::default() };
     }
 
     pub(super) fn record_sent(&self, bytes: &[u8]) {
         let mut state = self.state();
-        // A slow upload is progress. A new request is none, or a busy client would never notice the silence.
+        // A slow upload counts as progress. If a new request counted too, a busy client would miss the silence.
         state.progress += u64::from(state.sent.unread_body > 0);
         state.unanswered += state.sent.count(bytes, &[QUERY, SYNC]);
     }
