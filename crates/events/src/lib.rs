@@ -5,6 +5,7 @@
 //! - [`shop`] has the coffee shop's typed payloads, ids and topics. They are also exported from the crate root.
 
 mod envelope;
+mod raw_record;
 mod send_failure;
 pub mod shop;
 
@@ -26,5 +27,5 @@ pub mod topic {
 /// Items that only Brew's own crates use. They can change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::send_failure::*;
+    pub use crate::{raw_record::RawRecord, send_failure::*};
 }

@@ -4,6 +4,16 @@ use std::sync::LazyLock;
 
 use database::internal::with_incarnation;
 
+pub use crate::{
+    session::{Parameters, Session, Statements},
+    status::{ConsumerStatus, OLD_AFTER, consumer_status},
+};
+
+/// The table `inbox_waiting`.
+pub mod waiting {
+    pub use crate::waiting::*;
+}
+
 /// inbox-receiver ends a dead letter's reason with this text and the event's id in the inbox.
 pub const ID_IN_REASON: &str = "; inbox id ";
 /// The ending for a record without the configured id header. Its other headers could hold another event's id.

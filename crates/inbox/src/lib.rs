@@ -25,6 +25,9 @@ mod event_id;
 pub mod internal;
 mod offsets;
 mod prune;
+mod session;
+mod status;
+mod waiting;
 
 use std::collections::BTreeSet;
 
@@ -191,6 +194,15 @@ pub fn migrations() -> Vec<Migration> {
             "inbox_0008_warn_about_young_ids",
             include_str!("../migrations/0008_warn_about_young_ids.up.sql"),
             include_str!("../migrations/0008_warn_about_young_ids.down.sql"),
+        ),
+        Migration::new(
+            "inbox_0009_waiting_events",
+            include_str!("../migrations/0009_waiting_events.up.sql"),
+            // Reverting restores the function of migration 0008.
+            concat!(
+                include_str!("../migrations/0009_waiting_events.down.sql"),
+                include_str!("../migrations/0008_warn_about_young_ids.up.sql")
+            ),
         ),
     ]
     .map(repeatable)

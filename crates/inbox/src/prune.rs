@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, future::Future, num::NonZeroU64, time::Duration};
 
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement, Value};
+use sea_orm::{DatabaseConnection, DbErr, RuntimeErr, sqlx};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +14,12 @@ use crate::Error;
 /// The wait before the first pruning run. The pruner also waits this long after it has failed to read the topics'
 /// retention. The wait never exceeds `prune_every_ms`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A Rust consumer has no waiting events, so its inbox may lack their table.
+const CAN_READ_WAITING: &str =
+    "select has_column_privilege(to_regclass('inbox_waiting'), 'event_id', 'select') is true";
+const IS_NOT_WAITING: &str =
+    "not exists (select from inbox_waiting w where w.event_id = o.event_id and (w.consumer = $1) is true)";
 
 /// The inbox's retention and pruning settings.
 #[derive(Debug, Clone, Deserialize)]
@@ -156,13 +162,9 @@ pub async fn prune(
     let chunk_rows = chunk_rows.max(1);
     let mut pruned = 0;
     loop {
-        let values: [Value; 3] = [consumer.into(), (age_ms as f64).into(), i64::from(chunk_rows).into()];
-        let sql = include_str!("../sql/prune.sql");
-        let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
         let delete = async {
-            let tx = database::session::begin_on_pool(db).await?;
-            let deleted = tx.execute_raw(statement).await?.rows_affected();
-            tx.commit().await.map(|()| deleted)
+            let deleted = delete_chunk(db.get_postgres_connection_pool(), consumer, age_ms, chunk_rows).await;
+            deleted.map_err(|error| DbErr::Exec(RuntimeErr::SqlxError(error.into())))
         };
         let deleted = database::with_timeout(delete).await.map_err(Error::Prune)?;
         pruned += deleted;
@@ -170,4 +172,18 @@ pub async fn prune(
             return Ok(pruned);
         }
     }
+}
+
+/// Uses no named statement, so that it works behind any pooler.
+async fn delete_chunk(pool: &sqlx::PgPool, consumer: &str, age_ms: i64, rows: u32) -> sqlx::Result<u64> {
+    let mut tx = pool.begin_with("begin isolation level read committed").await?;
+    let can_read_waiting: bool = sqlx::query_scalar(CAN_READ_WAITING).persistent(false).fetch_one(&mut *tx).await?;
+
+    let condition = if can_read_waiting { IS_NOT_WAITING } else { "true" };
+    let sql = sqlx::AssertSqlSafe(include_str!("../sql/prune.sql").replace(":is_not_waiting", condition));
+    let delete = sqlx::query(sql).bind(consumer).bind(age_ms as f64).bind(i64::from(rows)).persistent(false);
+    let deleted = delete.execute(&mut *tx).await?.rows_affected();
+
+    tx.commit().await?;
+    Ok(deleted)
 }

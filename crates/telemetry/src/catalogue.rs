@@ -246,6 +246,27 @@ pub const CONSUMER_STUCK: Metric = gauge(
     "Keys for which inbox-receiver cannot deliver the next event.",
     &["group", "reason"],
 );
+/// A receiver's waiting events.
+pub const CONSUMER_WAITING: Metric = gauge(
+    "brew_consumer_waiting_events",
+    "Events that wait in a consumer's database, by state: parked, retrying or queued.",
+    &["group", "state"],
+);
+/// The age of a receiver's oldest waiting event.
+pub const CONSUMER_OLDEST: Metric = gauge(
+    "brew_consumer_oldest_waiting_age_seconds",
+    "Time since the oldest waiting event was stored in a consumer's database.",
+    &["group"],
+);
+/// Whether a receiver is paused.
+pub const CONSUMER_PAUSED: Metric =
+    gauge("brew_consumer_paused", "1 while an operator has paused a consumer.", &["group"]);
+/// A consumer's gaps.
+pub const CONSUMER_GAPS: Metric = gauge(
+    "brew_consumer_gaps",
+    "Partitions in which a consumer may have missed records, until an operator accepts that.",
+    &["group"],
+);
 /// Records that a consumer group has not committed.
 pub const GROUP_LAG: Metric = gauge(
     "brew_group_lag_records",
@@ -298,6 +319,10 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         CERTIFICATE_EXPIRY,
         KAFKA_THROTTLED,
         CONSUMER_STUCK,
+        CONSUMER_WAITING,
+        CONSUMER_OLDEST,
+        CONSUMER_PAUSED,
+        CONSUMER_GAPS,
         GROUP_LAG,
         GROUP_MEMBERS,
         GROUP_STOPPED,

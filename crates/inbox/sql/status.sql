@@ -1,0 +1,22 @@
+-- Summarises the registration, the gaps and the waiting events of consumer $1.
+select exists (select from inbox_consumers where consumer = $1) as is_registered,
+       exists (select from inbox_consumers where consumer = $1 and is_paused) as is_paused,
+       array(select unnest(topics) from inbox_consumers where consumer = $1
+              union select topic from inbox_offsets where consumer = $1 order by 1) as topics,
+       array(select format('%s/%s: %s', topic, partition, gap) from inbox_offsets
+              where consumer = $1 and gap is not null order by topic, partition) as gaps,
+       (select count(distinct aggregate_id) from dead_letter_waits d
+         where consumer = $1
+           and not exists (select from inbox_waiting w
+                            where (w.record_offset, w.partition, w.topic, w.consumer)
+                                  = (d.record_offset, d.partition, d.topic, $1))) as keys_behind_dead_letters,
+       count(*) filter (where is_parked) as parked,
+       count(*) filter (where not is_parked and failure is not null) as retrying,
+       count(*) filter (where failure is null) as queued,
+       count(*) filter (where failure = 'unavailable') as unavailable,
+       count(*) filter (where failure = 'no_proof' and is_parked) as without_proof,
+       count(*) filter (where failure = 'dead_letter') as without_dead_letter,
+       coalesce(sum(bytes), 0) as bytes,
+       coalesce(date_part('epoch', now() - min(stored_at)) * 1000, 0)::bigint as oldest_age_ms
+  from inbox_waiting
+ where consumer = $1

@@ -1,0 +1,26 @@
+-- Whether an unsettled predecessor holds back `event`, a row of the surrounding query about consumer $1.
+-- The subqueries have a LIMIT, because the planner could turn EXISTS into a hash of the whole table.
+coalesce(
+    (select true from inbox_waiting w
+      where (w.aggregate_id, w.partition, w.topic, w.consumer) = (event.aggregate_id, event.partition, event.topic, $1)
+        and w.holds_key and (w.generation, w.record_offset) < (event.generation, event.record_offset)
+        and (select true from processed_outbox_ids p
+              where (p.outbox_id, p.source, p.event_id) = (0, '', w.event_id) and (p.consumer = $1) is true) is null
+      order by w.generation, w.record_offset limit 1),
+    -- A dead letter of version 1.2.0 has a hold, but no waiting event. Only its time shows its generation.
+    (select true
+       from (select d.record_offset from dead_letter_waits d
+              where (d.consumer, d.topic, d.aggregate_id, d.partition)
+                    = ($1, event.topic, event.aggregate_id, event.partition)
+                and d.record_offset < event.record_offset
+              union all
+             select d.record_offset from dead_letter_waits d
+              where (d.consumer, d.topic, d.aggregate_id, d.partition)
+                    = ($1, event.topic, event.aggregate_id, event.partition)
+                and event.generation > 'epoch' and d.since < event.generation) hold
+      where (select true from inbox_waiting w
+              where (w.record_offset, w.partition, w.topic, w.consumer, w.aggregate_id)
+                    = (hold.record_offset, event.partition, event.topic, $1, event.aggregate_id)
+              limit 1) is null
+      limit 1),
+    false)

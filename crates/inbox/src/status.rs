@@ -1,0 +1,76 @@
+//! The state of one consumer, for its metrics, `doctor`, `brewctl inbox status` and the console.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio_postgres::Error;
+
+use crate::session::Session;
+
+/// A waiting event of this age is a problem. The alert `EventsAreWaiting` has the same limit.
+pub const OLD_AFTER: Duration = Duration::from_secs(300);
+
+/// The result of [`consumer_status`].
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ConsumerStatus {
+    /// Whether a receiver has registered the consumer.
+    pub is_registered: bool,
+    /// Whether an operator has paused delivery.
+    pub is_paused: bool,
+    /// Every topic that the consumer has registered or read.
+    pub topics: Vec<String>,
+    /// Describes each gap that no operator has accepted.
+    pub gaps: Vec<String>,
+    /// The keys that are held by dead letters of a Rust consumer or of a 1.2.0 receiver.
+    pub keys_behind_dead_letters: i64,
+    /// The waiting events that need an operator.
+    pub parked: i64,
+    /// The waiting events that have failed, and will be tried again.
+    pub retrying: i64,
+    /// The waiting events that have not been tried.
+    pub queued: i64,
+    /// The waiting events whose last answer was 429, 502 or 503.
+    pub unavailable: i64,
+    /// The events that are parked after two 2xx answers.
+    pub without_proof: i64,
+    /// The waiting events whose dead letter could not be written.
+    pub without_dead_letter: i64,
+    /// The size of all waiting records.
+    pub bytes: i64,
+    /// The time since the oldest waiting event was stored, or 0.
+    pub oldest_age_ms: i64,
+}
+
+impl ConsumerStatus {
+    /// The number of all waiting events.
+    #[must_use]
+    pub fn waiting(&self) -> i64 {
+        self.parked + self.retrying + self.queued
+    }
+
+    /// Whether an event has waited for longer than [`OLD_AFTER`].
+    #[must_use]
+    pub fn has_old_event(&self) -> bool {
+        self.oldest_age_ms > OLD_AFTER.as_millis() as i64
+    }
+}
+
+/// Reads the consumer's state. The inbox must have the migration `inbox_0009`.
+pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Error> {
+    let row = &session.query(include_str!("../sql/status.sql"), &[]).await?[0];
+    Ok(ConsumerStatus {
+        is_registered: row.try_get("is_registered")?,
+        is_paused: row.try_get("is_paused")?,
+        topics: row.try_get("topics")?,
+        gaps: row.try_get("gaps")?,
+        keys_behind_dead_letters: row.try_get("keys_behind_dead_letters")?,
+        parked: row.try_get("parked")?,
+        retrying: row.try_get("retrying")?,
+        queued: row.try_get("queued")?,
+        unavailable: row.try_get("unavailable")?,
+        without_proof: row.try_get("without_proof")?,
+        without_dead_letter: row.try_get("without_dead_letter")?,
+        bytes: row.try_get("bytes")?,
+        oldest_age_ms: row.try_get("oldest_age_ms")?,
+    })
+}
