@@ -6,10 +6,9 @@
 
 mod apply;
 mod context;
-pub(crate) mod keyed;
+pub(crate) mod manual;
 mod source;
 pub(crate) mod tracking;
-mod window;
 
 use std::{
     convert::Infallible,

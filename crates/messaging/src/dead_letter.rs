@@ -56,21 +56,30 @@ impl DeadLetters {
     /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them. Until all are
     /// written, the caller must not commit the offset of any record that it passed in.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
-        self.write_with(letters, Omissions::assumed).await
+        self.write_with(letters, Omissions::assumed, &mut Vec::new()).await
     }
 
     #[doc(hidden)]
     pub async fn write_verbatim(&mut self, letters: &mut Vec<(&Verbatim, String)>) -> Result<(), Error> {
-        self.write_with(letters, |record| record.omissions.clone()).await
+        self.write_with(letters, |record| record.omissions.clone(), &mut Vec::new()).await
+    }
+
+    /// Makes one attempt to write `letters`, and returns the ack of each one that was written.
+    #[doc(hidden)]
+    pub async fn write_once(&mut self, mut letters: Vec<(&Verbatim, String)>) -> Vec<Option<Ack>> {
+        let mut acks = vec![None; letters.len()];
+        let _logged = self.write_with(&mut letters, |record| record.omissions.clone(), &mut acks).await;
+        acks
     }
 
     async fn write_with<R: Borrow<Received>>(
         &mut self,
         letters: &mut Vec<(&R, String)>,
         omissions: fn(&R) -> Omissions,
+        acks: &mut Vec<Option<Ack>>,
     ) -> Result<(), Error> {
         let total = letters.len();
-        let failure = self.try_write(letters, omissions).await;
+        let failure = self.try_write(letters, omissions, acks).await;
         DEAD_LETTERS.add((total - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
         let Some((record, reason)) = letters.first() else { return Ok(()) };
         let place = R::borrow(record).place().to_string();
@@ -85,6 +94,7 @@ impl DeadLetters {
         &mut self,
         unwritten: &mut Vec<(&R, String)>,
         omissions: fn(&R) -> Omissions,
+        acks: &mut Vec<Option<Ack>>,
     ) -> Option<String> {
         if unwritten.is_empty() {
             return None;
@@ -109,6 +119,8 @@ impl DeadLetters {
             .collect();
         let started = SystemTime::now();
         let outcome = producer.send(records, Instant::now() + ACK_TIMEOUT).await;
+        acks.clone_from(&outcome.acks);
+
         let sender = spans::Sender::new(CLIENT_ID, self.options.first_broker());
         let mut acks = outcome.acks.iter().zip(&topics);
         unwritten.retain(|(record, reason)| {

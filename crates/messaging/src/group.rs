@@ -16,7 +16,7 @@ use crate::{
     plain_client::{LongLived, Plain},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 const COORDINATOR_RETRIES: ConstantBuilder =
     ConstantBuilder::new().with_delay(Duration::from_millis(250)).with_max_times(20);
 
@@ -94,7 +94,7 @@ pub struct Committed {
 
 /// A client for one group's offsets. Topics that do not exist are left out of every result.
 pub struct Group {
-    client: Arc<LongLived>,
+    pub(crate) client: Arc<LongLived>,
     /// Dropping this sender makes a background task close the client on a blocking thread. The task must hold the last
     /// reference to the client. This field must therefore come last, so that the `client` field is dropped before it.
     _alive: tokio::sync::oneshot::Sender<()>,

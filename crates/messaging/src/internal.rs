@@ -3,12 +3,13 @@
 pub use crate::{
     consumer::{
         backoff,
-        keyed::{KeyedHandler, Restart, consume_keyed},
+        manual::ManualMember,
     },
     headers::Exact,
     processing::{count_retry, start_span},
     reader::has_records,
     redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},
+    survey::{GroupOffset, PartitionLog, TopicPartition},
     verbatim::{Omissions, Verbatim},
 };

@@ -21,6 +21,7 @@ mod headers;
 #[doc(hidden)]
 pub mod internal;
 mod login;
+mod native;
 mod options;
 mod partition;
 mod plain_client;
@@ -31,6 +32,7 @@ mod reader;
 mod received;
 mod redrive;
 mod retention;
+mod survey;
 mod tally;
 mod verbatim;
 

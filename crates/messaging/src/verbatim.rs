@@ -2,9 +2,10 @@
 
 use std::{borrow::Borrow, collections::BTreeMap, ops::Deref};
 
+use events::{Place, internal::RawRecord};
 use rdkafka::{Message, message::BorrowedMessage};
 
-use crate::{Headers, Received, headers::Exact, raw_headers};
+use crate::{Headers, Received, headers::Exact, raw_headers::{self, RawHeader}};
 
 /// A record, and how it differs from its [`Received`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,42 +39,76 @@ impl Omissions {
         let Self { has_null_key, has_null_value, .. } = *self;
         let mut restored =
             Headers::from(Exact { timestamp_ms: None, partition, has_null_key, has_null_value });
-        for (position, (name, value)) in headers.iter().enumerate() {
-            let name = self.raw_names.get(&position).map_or(name.as_bytes(), Vec::as_slice);
-            let is_null = self.null_headers.binary_search(&position).is_ok();
-            restored = restored.with_nullable(name, (!is_null).then_some(value));
+        for RawHeader { name, value } in self.raw_headers(headers) {
+            restored = restored.with_nullable(name, value);
         }
         restored
+    }
+
+    /// Returns the exact bytes of `record`, with only `headers`. Those must be the record's first headers.
+    #[must_use]
+    pub fn raw<'a>(&'a self, record: &'a Received, headers: &'a [(String, Vec<u8>)]) -> RawRecord<'a> {
+        RawRecord {
+            key: (!self.has_null_key).then_some(&record.key),
+            value: (!self.has_null_value).then_some(&record.payload),
+            header_names: self.raw_headers(headers).map(|header| header.name).collect(),
+            header_values: self.raw_headers(headers).map(|header| header.value).collect(),
+        }
+    }
+
+    fn raw_headers<'a>(&'a self, headers: &'a [(String, Vec<u8>)]) -> impl Iterator<Item = RawHeader<'a>> {
+        headers.iter().enumerate().map(|(position, (name, value))| RawHeader {
+            name: self.raw_names.get(&position).map_or(name.as_bytes(), Vec::as_slice),
+            value: self.null_headers.binary_search(&position).is_err().then_some(value),
+        })
     }
 }
 
 impl Verbatim {
     pub(crate) fn from_message(message: &BorrowedMessage<'_>) -> Self {
+        let headers = message.headers().into_iter().flat_map(raw_headers::iter);
+        let (header_names, header_values) = headers.map(|header| (header.name, header.value)).unzip();
+        let place =
+            Place { topic: message.topic().to_owned(), partition: message.partition(), offset: message.offset() };
+        Self::from_raw(place, RawRecord { key: message.key(), value: message.payload(), header_names, header_values })
+    }
+
+    /// Copies the record that was read at `place`.
+    #[must_use]
+    pub fn from_raw(place: Place, record: RawRecord<'_>) -> Self {
         let mut omissions = Omissions {
-            has_null_key: message.key().is_none(),
-            has_null_value: message.payload().is_none(),
+            has_null_key: record.key.is_none(),
+            has_null_value: record.value.is_none(),
             ..Omissions::default()
         };
-        let mut headers = Vec::new();
-        for (position, header) in message.headers().into_iter().flat_map(raw_headers::iter).enumerate() {
-            let name = String::from_utf8_lossy(header.name).into_owned();
-            if name.as_bytes() != header.name {
-                omissions.raw_names.insert(position, header.name.to_owned());
+
+        let mut headers = Vec::with_capacity(record.header_names.len());
+        for (position, (raw_name, value)) in record.header_names.into_iter().zip(record.header_values).enumerate() {
+            let name = String::from_utf8_lossy(raw_name).into_owned();
+            if name.as_bytes() != raw_name {
+                omissions.raw_names.insert(position, raw_name.to_owned());
             }
-            if header.value.is_none() {
+            if value.is_none() {
                 omissions.null_headers.push(position);
             }
-            headers.push((name, header.value.unwrap_or_default().to_owned()));
+            headers.push((name, value.unwrap_or_default().to_owned()));
         }
+
         let received = Received {
-            topic: message.topic().to_owned(),
-            partition: message.partition(),
-            offset: message.offset(),
-            key: message.key().unwrap_or_default().to_owned(),
-            payload: message.payload().unwrap_or_default().to_owned(),
+            topic: place.topic,
+            partition: place.partition,
+            offset: place.offset,
+            key: record.key.unwrap_or_default().to_owned(),
+            payload: record.value.unwrap_or_default().to_owned(),
             headers,
         };
         Self { received, omissions }
+    }
+
+    /// The inverse of [`Self::from_raw`].
+    #[must_use]
+    pub fn raw(&self) -> RawRecord<'_> {
+        self.omissions.raw(self, &self.headers)
     }
 
     /// The size of the key, the value and the headers.

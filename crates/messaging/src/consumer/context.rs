@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         LazyLock, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Instant,
 };
@@ -36,6 +36,7 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 pub(super) struct MemberContext {
     pub(super) group: String,
     pub(super) rebalances: AtomicUsize,
+    pub(super) reports_lag: AtomicBool,
     lasting_error: Mutex<Option<LastingError>>,
     member: usize,
     unfetched: Mutex<Unfetched>,
@@ -65,6 +66,7 @@ impl MemberContext {
         Self {
             group: group.to_owned(),
             rebalances: AtomicUsize::new(0),
+            reports_lag: AtomicBool::new(true),
             lasting_error: Mutex::default(),
             member,
             unfetched: Mutex::default(),
@@ -122,6 +124,10 @@ impl ClientContext for MemberContext {
         unfetched.stalled = unfetched.latest.intersection(&latest).cloned().collect();
         unfetched.latest = latest;
         drop(unfetched);
+
+        if !self.reports_lag.load(Ordering::Relaxed) {
+            return;
+        }
         for (topic, records) in lag_by_topic(&statistics) {
             LAG.record(
                 self.update_lag(topic, records) as f64,

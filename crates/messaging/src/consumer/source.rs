@@ -15,7 +15,7 @@ use rdkafka::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Offsets, login::Login, verbatim::Verbatim};
+use crate::{Error, KafkaOptions, Offsets, login::Login, native, verbatim::Verbatim};
 
 use super::{
     ConsumeMode, ConsumerOptions, Step, backoff,
@@ -28,7 +28,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a tracked member (one that also stores its offsets in the database) checks those stored offsets. The check
 /// covers all of the member's partitions, including the idle ones.
-pub(super) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After a batch's first record, a member waits `WAIT_PER_RECORD * (average batch size - QUIET_BATCH)` for more
 /// records, up to `batch_wait_ms`. A lightly loaded consumer therefore does not wait, and a busy one spreads the cost
@@ -36,7 +36,7 @@ pub(super) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
 const QUIET_BATCH: f32 = 2.0;
 
-/// librdkafka reports only once that the ACLs deny a topic, and never that they allow it again. A keyed member is
+/// librdkafka reports only once that the ACLs deny a topic, and never that they allow it again. A manual member is
 /// therefore replaced after this time. Its successor reports the denial until it has had as long to meet it itself.
 const DENIAL_CHECK: Duration = Duration::from_secs(15);
 
@@ -59,7 +59,7 @@ pub(super) enum Collected {
 }
 
 pub(super) struct Source {
-    inner: Arc<StreamConsumer<MemberContext>>,
+    pub(super) inner: Arc<StreamConsumer<MemberContext>>,
     kafka: KafkaOptions,
     login: Login,
     options: ConsumerOptions,
@@ -107,6 +107,9 @@ impl Source {
             .set("fetch.message.max.bytes", "32768")
             .set("fetch.queue.backoff.ms", "5")
             .set("fetch.wait.max.ms", "100")
+            // With the default, a new partition would go unread for five minutes.
+            .set("topic.metadata.refresh.interval.ms", "20000")
+            .set("metadata.max.age.ms", "900000")
             .set("statistics.interval.ms", "5000");
         let inner = kafka.with_overrides(config).create_with_context(MemberContext::new(name));
         let inner: StreamConsumer<_> = inner.map_err(Error::kafka("failed to create a consumer"))?;
@@ -418,9 +421,19 @@ impl Source {
         self.denied_at.get().is_some_and(|denied_at| denied_at.elapsed() > DENIAL_CHECK)
     }
 
-    /// Returns true only once for each stall. See [`Self::reassign_stalled_partitions`].
-    pub(super) fn has_stalled_partitions(&self) -> bool {
-        !self.inner.context().take_stalled().is_empty()
+    /// The offset after each partition's last received record or transaction marker. [`Self::reassign`] resets it.
+    pub(super) fn positions(&self) -> Offsets {
+        let list = self.inner.position().unwrap_or_default();
+        let elements = list.elements();
+        let known = elements.iter().filter_map(|element| match element.offset() {
+            Offset::Offset(offset) => Some((element.topic(), element.partition(), offset)),
+            _ => None,
+        });
+        known.collect()
+    }
+
+    pub(super) fn log_start(&self, topic: &str, partition: i32) -> Option<i64> {
+        native::fetched_log_start(self.inner.client(), topic, partition)
     }
 
     pub(super) async fn receive(&self) -> Result<Option<Verbatim>, Error> {
@@ -469,7 +482,7 @@ impl Source {
 
     /// Restarts fetching for the selected partitions. Each starts at the offset that the database is expected to hold,
     /// or at the group's committed offset if there is no expected offset.
-    fn reassign(&self, is_selected: impl Fn(&str, i32) -> bool) -> KafkaResult<()> {
+    pub(super) fn reassign(&self, is_selected: impl Fn(&str, i32) -> bool) -> KafkaResult<()> {
         let mut list = TopicPartitionList::new();
         for element in self.inner.assignment()?.elements() {
             let (topic, partition) = (element.topic(), element.partition());
@@ -481,7 +494,7 @@ impl Source {
         self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
     }
 
-    pub(super) fn set_paused(&self, paused: bool) {
+    fn set_paused(&self, paused: bool) {
         let result = self
             .inner
             .assignment()

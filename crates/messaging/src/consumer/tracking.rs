@@ -79,6 +79,13 @@ impl ExpectedOffsets {
             .collect()
     }
 
+    /// Returns [`Self::unknown`] for a member that finds its positions itself, and counts them as known.
+    pub(super) fn take_unknown(&mut self) -> Vec<(String, i32)> {
+        let unknown = self.unknown();
+        self.0.extend(unknown.iter().map(|key| (key.clone(), Expected::AtLeast(0))));
+        unknown
+    }
+
     pub(super) fn set_committed(&mut self, committed: &TopicPartitionList) {
         for one in committed.elements() {
             let expected = match one.offset() {

@@ -1,0 +1,87 @@
+//! The librdkafka functions that the rdkafka crate does not wrap.
+#![expect(unsafe_code, reason = "the rdkafka crate has no safe functions for this")]
+
+use std::{ffi::CString, ptr, time::Duration};
+
+use rdkafka::{
+    ClientContext,
+    bindings::{self as c, rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR as NO_ERROR},
+    client::Client,
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+};
+
+/// The successful result of an admin request.
+struct Response(*mut c::rd_kafka_event_t);
+
+impl Drop for Response {
+    fn drop(&mut self) {
+        // SAFETY: This value owns the event.
+        unsafe { c::rd_kafka_event_destroy(self.0) }
+    }
+}
+
+/// Lets `send` start an admin request with the given options and queue, and blocks until its result arrives.
+fn request(
+    client: &Client<impl ClientContext>,
+    timeout: Duration,
+    send: impl FnOnce(*const c::rd_kafka_AdminOptions_t, *mut c::rd_kafka_queue_t),
+) -> KafkaResult<Response> {
+    let timeout_ms = timeout.as_millis() as i32;
+    // SAFETY: The client outlives this call. librdkafka copies the options, and keeps its own reference to the queue.
+    unsafe {
+        let options = c::rd_kafka_AdminOptions_new(client.native_ptr(), c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
+        c::rd_kafka_AdminOptions_set_request_timeout(options, timeout_ms, ptr::null_mut(), 0);
+        let queue = c::rd_kafka_queue_new(client.native_ptr());
+        send(options, queue);
+        let event = c::rd_kafka_queue_poll(queue, timeout_ms * 2);
+        c::rd_kafka_AdminOptions_destroy(options);
+        c::rd_kafka_queue_destroy(queue);
+
+        if event.is_null() {
+            return Err(KafkaError::AdminOp(RDKafkaErrorCode::OperationTimedOut));
+        }
+        let response = Response(event);
+        check(c::rd_kafka_event_error(event)).map(|()| response)
+    }
+}
+
+fn check(code: c::rd_kafka_resp_err_t) -> KafkaResult<()> {
+    if code == NO_ERROR { Ok(()) } else { Err(KafkaError::AdminOp(code.into())) }
+}
+
+/// Returns `None` if the broker has no topic ids. Blocks for up to `timeout`.
+pub(crate) fn topic_id(client: &Client<impl ClientContext>, topic: &str, timeout: Duration) -> KafkaResult<Option<u128>> {
+    let name = CString::new(topic)?;
+    // SAFETY: librdkafka copies the name and the collection. The other pointers are valid while `response` lives.
+    // `rd_kafka_error_code` accepts null.
+    unsafe {
+        let response = request(client, timeout, |options, queue| {
+            let topics = c::rd_kafka_TopicCollection_of_topic_names(&mut name.as_ptr(), 1);
+            c::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
+            c::rd_kafka_TopicCollection_destroy(topics);
+        })?;
+
+        let mut count = 0;
+        let result = c::rd_kafka_event_DescribeTopics_result(response.0);
+        let topics = c::rd_kafka_DescribeTopics_result_topics(result, &mut count);
+        if count == 0 {
+            return Err(KafkaError::AdminOp(RDKafkaErrorCode::UnknownTopicOrPartition));
+        }
+        check(c::rd_kafka_error_code(c::rd_kafka_TopicDescription_error(*topics)))?;
+
+        let id = c::rd_kafka_TopicDescription_topic_id(*topics);
+        let high = u128::from(c::rd_kafka_Uuid_most_significant_bits(id).cast_unsigned());
+        let low = u128::from(c::rd_kafka_Uuid_least_significant_bits(id).cast_unsigned());
+        Ok(Some(high << 64 | low).filter(|id| *id != 0))
+    }
+}
+
+/// Returns the log start offset from the partition's latest fetch response, without a request.
+pub(crate) fn fetched_log_start(client: &Client<impl ClientContext>, topic: &str, partition: i32) -> Option<i64> {
+    let name = CString::new(topic).ok()?;
+    let mut start = -1;
+    let mut end = -1;
+    // SAFETY: All pointers are valid during the call.
+    unsafe { c::rd_kafka_get_watermark_offsets(client.native_ptr(), name.as_ptr(), partition, &mut start, &mut end) };
+    (start >= 0).then_some(start)
+}
