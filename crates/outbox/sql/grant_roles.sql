@@ -118,7 +118,8 @@ begin
         with wanted as (
             select oid, relacl, service as grantee, case
                        when relname in ('seaql_migrations', 'outbox_migrations') then '{SELECT}'
-                       when relname in ('outbox', 'dead_letter_decisions', 'operator_actions') then '{SELECT, INSERT}'
+                       when relname in ('outbox', 'dead_letter_decisions', 'inbox_decisions', 'operator_actions')
+                           then '{SELECT, INSERT}'
                        -- The service reads these tables to check whether its rows are waiting for a publisher.
                        when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked') then '{SELECT}'
                        when relname ~ outbox_names and relname <> 'outbox_id_seq' then '{}'

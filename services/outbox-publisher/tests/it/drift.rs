@@ -51,6 +51,7 @@ async fn doctor_names_each_changed_definition_and_migrate_restores_it() {
                  set default case when pg_current_xact_id() is not null then nextval('other.outbox_id_seq') end",
             "column outbox.id differs",
         ),
+        ("drop table inbox_waiting", "missing: table inbox_waiting"),
         ("drop table inbox_offsets", "missing: table inbox_offsets"),
         ("alter sequence outbox_id_seq cache 20", "sequence outbox_id_seq differs"),
     ] {
