@@ -89,6 +89,19 @@ def test_timer_wakes_a_sleeping_tenant(app: Application) -> None:
     assert app.sql("select created_at from tenant_b.outbox") >= due
 
 
+def test_replayed_cause_gives_its_timer_the_same_id(app: Application) -> None:
+    schedule = "select outbox_schedule_follow_up('{}', '{}', '{}', now(), 'a', 't', to_jsonb(random()))"
+    app.back_up()
+    event_id = app.sql(schedule.format("billing", "placed", "expire"))
+
+    app.restore()
+    app.sql(schedule.format("billing", "placed", "expire"))
+    assert app.sql("select event_id from outbox_timers") == event_id
+    assert app.sql(schedule.format("mailer", "placed", "expire")) != event_id
+    assert app.sql(schedule.format("billing", "changed", "expire")) != event_id
+    assert app.sql(schedule.format("billing", "placed", "remind")) != event_id
+
+
 def test_drain_retries_timers_after_an_error(app: Application) -> None:
     use_publisher_role(app)
     app.sql(f"revoke select on outbox_timers from {app.name}")

@@ -53,5 +53,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0025_kafka_problem"),
         migration!("0026_follow_up"),
         timers,
+        migration!("0028_follow_up_timers"),
     ]
 }

@@ -1,0 +1,1 @@
+drop function outbox_schedule_follow_up, outbox_schedule_follow_up_in;
