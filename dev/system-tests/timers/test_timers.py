@@ -16,7 +16,7 @@ from typing import Any
 import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
-from harness.application import Application
+from harness.application import Application, Request
 from harness.installation import admin_page, until
 
 RACES = 10_000
@@ -100,6 +100,44 @@ def test_replayed_cause_gives_its_timer_the_same_id(app: Application) -> None:
     assert app.sql(schedule.format("mailer", "placed", "expire")) != event_id
     assert app.sql(schedule.format("billing", "changed", "expire")) != event_id
     assert app.sql(schedule.format("billing", "placed", "remind")) != event_id
+
+
+def test_restore_procedure_publishes_no_cancelled_timer(app: Application) -> None:
+    actions = {
+        b"a1": f"outbox_schedule('expire', now(), 'a', '{app.name}', '1')",
+        b"a2": "outbox_cancel('expire')",
+    }
+    failing: set[bytes] = set()
+
+    def handle(request: Request) -> int:
+        if request.body in failing:
+            return 500
+        app.sql(f"select {actions[request.body]} where inbox_accept('{app.name}', '{request.headers['ce-id']}')")
+        return 204
+
+    def has_replayed() -> bool:
+        if app.try_run(f"brewctl inbox verify --of {app.name}").returncode or app.stored_offsets() < 2:
+            return False
+        return not json.loads(app.run("brewctl inbox status --json"))[0]["events"]
+
+    app.back_up()
+    app.serve(handle)
+    app.send("a1", "a2")
+    receiver = app.start_receiver()
+    until("both events", lambda: app.stored_offsets() == 2)
+    receiver.stop()
+
+    app.restore()
+    failing.add(b"a2")
+    receiver.start()
+    until("the replay to pass the failing cancel", lambda: app.stored_offsets() == 2)
+    assert app.sql("select due_at < now() from outbox_timers")
+    assert not has_replayed()
+
+    failing.clear()
+    until("the replay", has_replayed)
+    app.run("outbox-publisher --exit-when-drained")
+    assert app.sql("select count(*) from outbox") == 0
 
 
 def test_drain_retries_timers_after_an_error(app: Application) -> None:
