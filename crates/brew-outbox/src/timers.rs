@@ -50,6 +50,10 @@ pub async fn schedule<T: Transaction>(tx: T, key: &str, due: Due, event: Event) 
 
 /// Cancels the waiting event with `key`. If this returns true and `tx` commits, the event is never published.
 ///
+/// False means that the snapshot of `tx` has no such timer. A timer that commits after that snapshot still fires.
+///
+/// Cancelling locks the timer's aggregate. Lock the business row first, or `tx` can deadlock with another writer.
+///
 /// # Errors
 /// Returns the database driver's error.
 pub async fn cancel<T: Transaction>(tx: T, key: &str) -> Result<bool, T::Error> {

@@ -14,6 +14,7 @@ from time import sleep
 from typing import Any
 
 import psycopg
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from harness.application import Application, Request
@@ -138,6 +139,28 @@ def test_restore_procedure_publishes_no_cancelled_timer(app: Application) -> Non
     until("the replay", has_replayed)
     app.run("outbox-publisher --exit-when-drained")
     assert app.sql("select count(*) from outbox") == 0
+
+
+def test_updating_the_business_row_first_makes_a_cancel_reliable(app: Application) -> None:
+    update = "update orders set version = version + 1"
+    cancel = "select outbox_cancel('k')"
+    app.sql("create table orders as select 1 as version")
+    with ThreadPoolExecutor() as pool, psycopg.connect(app.url) as writer:
+        writer.execute("set transaction isolation level repeatable read; table orders")
+        app.sql(f"{update}; select outbox_schedule('k', now(), 'a', 't', '1')")
+        assert writer.execute(cancel).fetchone() == (False,)
+        with pytest.raises(psycopg.errors.SerializationFailure):
+            writer.execute(update)
+        writer.rollback()
+
+        writer.execute(update)
+        cancelled = pool.submit(app.sql, f"{update}; {cancel}")
+        blocked = "select 1 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+        until("the cancel to wait", lambda: writer.execute(blocked).fetchone())
+        writer.execute("select outbox_append('a', 't', '2')")
+        writer.commit()
+        cancelled.result()
+    assert app.sql("select count(*) from outbox_timers") == 0
 
 
 def test_drain_retries_timers_after_an_error(app: Application) -> None:
