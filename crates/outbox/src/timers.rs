@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use database::Decider;
 use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Type};
 
-use crate::{Error, shared::Sequence};
+use crate::{Error, install::quoted, shared::Sequence};
 
 /// A timer is overdue if it is still waiting this long after its time. The alert `TimersAreOverdue` has the same limit.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
@@ -58,9 +58,47 @@ pub async fn outlook(client: &Client) -> Result<Outlook, Error> {
 
 /// Moves some due timers into the outbox, and returns whether it got further. Drop `client` after an error.
 pub async fn fire(client: &Client) -> Result<bool, Error> {
-    let sql =
-        concat!("begin isolation level read committed;", include_str!("../sql/fire_timers.sql"), "; commit");
-    let replies = client.simple_query(sql).await?;
+    Ok(fire_after(client, "").await?)
+}
+
+/// Picks an aggregate whose timer is over a second late, although the outbox has not refused it. The choice is random,
+/// so that an aggregate that stays locked does not hide the others.
+pub async fn late_aggregate(client: &Client) -> Result<Option<String>, Error> {
+    let sql = "
+        select aggregate_id
+          from (select aggregate_id from outbox_timers due
+                 where due_at < now() - interval '1 second'
+                   and not exists (select from outbox_timers
+                                    where aggregate_id = due.aggregate_id and retry_at is not null offset 0)
+                 order by due_at limit 1000) late
+         group by aggregate_id order by random() limit 1";
+    let rows = client.query_typed(sql, &[]).await?;
+    Ok(rows.first().map(|row| row.try_get("aggregate_id")).transpose()?)
+}
+
+/// Waits up to five seconds for the lock of `aggregate`, and then does the same as [`fire`].
+pub async fn fire_when_unlocked(client: &Client, aggregate: &str) -> Result<bool, Error> {
+    // To avoid a deadlock with a writer, this holds no lock during the wait, and does not wait for the tables.
+    let lock = format!(
+        "set local lock_timeout = '5s';
+         select pg_advisory_xact_lock(hashtextextended({}, 1));
+         lock table only outbox, outbox_timers in row exclusive mode nowait;",
+        quoted(aggregate)
+    );
+
+    match fire_after(client, &lock).await {
+        Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            client.batch_execute("rollback").await?;
+            Ok(false)
+        }
+        fired => Ok(fired?),
+    }
+}
+
+async fn fire_after(client: &Client, prelude: &str) -> Result<bool, tokio_postgres::Error> {
+    let script = include_str!("../sql/fire_timers.sql");
+    let sql = format!("begin isolation level read committed;{prelude}{script}; commit");
+    let replies = client.simple_query(&sql).await?;
     Ok(replies
         .iter()
         .any(|reply| matches!(reply, SimpleQueryMessage::Row(row) if row.get("fired") == Some("true"))))

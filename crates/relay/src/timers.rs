@@ -8,7 +8,10 @@ use std::{convert::Infallible, time::Duration};
 use opentelemetry::KeyValue;
 use outbox::internal::timers::{self, Outlook};
 use telemetry::{catalogue, internal::Repeats, metrics};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
 use tokio_postgres::error::SqlState;
 
 use crate::Config;
@@ -20,6 +23,14 @@ const MIN_WAIT: Duration = Duration::from_millis(20);
 const IN_USE_FOR: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn run(setup: &Config) -> Infallible {
+    let late_timer = Notify::new();
+    tokio::select! {
+        never = fire_on_time(setup, &late_timer) => never,
+        never = fire_late(setup, &late_timer) => never,
+    }
+}
+
+async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
     let mut in_use_until = Instant::now();
     let mut changed_at = Instant::now();
     let errors = Repeats::default();
@@ -37,6 +48,10 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
                 continue;
             }
         };
+        if outlook.lateness.is_some_and(|lateness| lateness > CHECK_INTERVAL) {
+            late_timer.notify_one();
+        }
+
         let now = Instant::now();
         let round = setup.round_wait(CHECK_INTERVAL);
         if has_fired || outlook.lateness.or(outlook.next_in).is_some() {
@@ -52,6 +67,46 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
         if timeout(wait, setup.database.watcher.until_moved(outlook.sequence)).await.is_ok() {
             changed_at = Instant::now();
             tokio::time::sleep_until(now + MIN_WAIT).await;
+        }
+    }
+}
+
+/// Fires the timers of busy aggregates. Postgres hands a lock straight to the next waiting writer, so the mover has to
+/// join that queue.
+async fn fire_late(setup: &Config, late_timer: &Notify) -> Infallible {
+    let errors = Repeats::default();
+    loop {
+        late_timer.notified().await;
+        match Box::pin(queue_for_locks(setup)).await {
+            Ok(()) => errors.clear(),
+            Err(error) => report(setup, &error, &errors),
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn queue_for_locks(setup: &Config) -> Result<(), outbox::Error> {
+    let session = setup.options.direct_session(&setup.source);
+    let limit = setup.options.iteration_timeout();
+    loop {
+        let borrowed = setup.database.checks.client(&session).await?;
+        let aggregate = timeout(limit, timers::late_aggregate(&borrowed.client))
+            .await
+            .map_err(|_| outbox::Error::Silent(limit))??;
+        borrowed.give_back();
+        let Some(aggregate) = aggregate else { return Ok(()) };
+
+        // Other timers and events do not use this connection, so the wait does not delay them.
+        let borrowed = setup.database.maintenance.client(&session).await?;
+        let has_fired = timeout(limit, timers::fire_when_unlocked(&borrowed.client, &aggregate))
+            .await
+            .map_err(|_| outbox::Error::Silent(limit))??;
+        borrowed.give_back();
+
+        if has_fired {
+            setup.wake.wake();
+        } else {
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }

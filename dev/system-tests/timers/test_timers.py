@@ -163,6 +163,25 @@ def test_updating_the_business_row_first_makes_a_cancel_reliable(app: Applicatio
     assert app.sql("select count(*) from outbox_timers") == 0
 
 
+def test_busy_aggregate_does_not_starve_its_timer(app: Application) -> None:
+    def write() -> None:
+        with psycopg.connect(app.url, autocommit=True) as writer:
+            while writer.execute("table outbox_timers").fetchone():
+                writer.execute(f"select outbox_append('a', '{app.name}', '0'), pg_sleep(0.2)".encode())
+
+    app.sql(f"select outbox_schedule('k', now(), 'a', '{app.name}', '1')")
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(write) for _ in range(3)]
+        try:
+            until("the writers", lambda: app.sql("select count(*) > 2 from outbox"))
+            app.start("outbox-publisher")
+            until("the timer", lambda: app.sql("select true from outbox where payload = '1'"), 10)
+        finally:
+            app.sql("delete from outbox_timers")
+    for writer in writers:
+        writer.result()
+
+
 def test_drain_retries_timers_after_an_error(app: Application) -> None:
     use_publisher_role(app)
     app.sql(f"revoke select on outbox_timers from {app.name}")
