@@ -1,7 +1,7 @@
 //! Moves due timers into the outbox, from which the relay publishes them like any other row.
 //!
-//! The mover sleeps until the next timer is due. To notice new timers, it also checks once per slow round. While an
-//! outbox uses timers, the database's watcher wakes the mover sooner.
+//! The mover sleeps until the next timer is due. To notice new timers, it also checks once per slow round. The
+//! database's watcher wakes the mover sooner when the outbox's sequence moves.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -19,6 +19,8 @@ use crate::Config;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timers that are due within this time share a transaction.
 const MIN_WAIT: Duration = Duration::from_millis(20);
+/// Ordinary events also move the sequence. This limits the queries that they cause in an outbox without timers.
+const MIN_WAIT_UNUSED: Duration = Duration::from_secs(2);
 /// An outbox counts as using timers for this long after it last had one.
 const IN_USE_FOR: Duration = Duration::from_secs(3600);
 
@@ -32,7 +34,8 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
 
 async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
     let mut in_use_until = Instant::now();
-    let mut changed_at = Instant::now();
+    let mut changed_at: Option<Instant> = None;
+    let mut last_value = None;
     let errors = Repeats::default();
     loop {
         let mut has_fired = false;
@@ -56,17 +59,26 @@ async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
         let round = setup.round_wait(CHECK_INTERVAL);
         if has_fired || outlook.lateness.or(outlook.next_in).is_some() {
             in_use_until = now + IN_USE_FOR;
-        } else if in_use_until <= now {
+            changed_at = changed_at.or(Some(now));
+        }
+        if last_value.is_some_and(|value| value != outlook.sequence.last_value) {
+            changed_at = Some(now);
+        }
+        last_value = Some(outlook.sequence.last_value);
+
+        let min_wait = if now < in_use_until { MIN_WAIT } else { MIN_WAIT_UNUSED };
+        // The sequence is unknown if the timers' table is missing or not granted.
+        if round <= min_wait || outlook.sequence.oid == 0 {
             sleep(round).await;
             continue;
         }
+
         // The sequence moves before its writer commits, and a due timer waits for its aggregate's lock. In both cases,
         // the mover checks again at doubling intervals.
-        let waits = [outlook.next_in, outlook.lateness, Some(now - changed_at)];
-        let wait = waits.into_iter().flatten().fold(round, Duration::min).max(MIN_WAIT);
+        let waits = [outlook.next_in, outlook.lateness, changed_at.map(|at| now - at)];
+        let wait = waits.into_iter().flatten().fold(round, Duration::min).max(min_wait);
         if timeout(wait, setup.database.watcher.until_moved(outlook.sequence)).await.is_ok() {
-            changed_at = Instant::now();
-            tokio::time::sleep_until(now + MIN_WAIT).await;
+            tokio::time::sleep_until(now + min_wait).await;
         }
     }
 }

@@ -182,6 +182,23 @@ def test_busy_aggregate_does_not_starve_its_timer(app: Application) -> None:
         writer.result()
 
 
+def test_slow_first_timers_of_idle_tenants_fire_within_seconds(app: Application) -> None:
+    tenants = [f"tenant_{number}" for number in range(50)]
+    app.environment["DATABASE_URL"] += "?schema=tenant_*"
+    app.sql(";".join(f"create schema {tenant}" for tenant in tenants))
+    use_publisher_role(app)
+    app.sql(";".join(f"select {tenant}.outbox_append('a', '{app.name}', '0')" for tenant in tenants))
+    app.start("outbox-publisher")
+    events = " union all ".join(f"select published_at from {tenant}.outbox" for tenant in tenants)
+    count = f"select count(published_at) from ({events}) events"
+    until("every tenant to start", lambda: app.sql(count) == 50)
+
+    for tenant in tenants:
+        app.sql(f"select {tenant}.outbox_schedule('k', now(), 'a', '{app.name}', '1')")
+    # The slow round takes 25 seconds.
+    until("the timers", lambda: app.sql(count) == 100, 10)
+
+
 def test_drain_retries_timers_after_an_error(app: Application) -> None:
     use_publisher_role(app)
     app.sql(f"revoke select on outbox_timers from {app.name}")

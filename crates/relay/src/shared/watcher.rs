@@ -76,14 +76,25 @@ impl Watcher {
             Some(client) => client,
             None => outbox::internal::connect_for_relay(options).await?,
         };
-        let sequences: Vec<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
+
+        // An outbox's worker and its timers usually wait for the same change, so read that sequence once.
+        let key = |sequence: &Sequence| (sequence.oid, sequence.last_value);
+        let mut sequences: Vec<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
+        sequences.sort_unstable_by_key(key);
+        sequences.dedup();
+
         let limit = options.connect_timeout;
         let moved = timeout(limit, moved_sequences(&client, &sequences))
             .await
             .map_err(|_| Error::Silent(limit))??;
         *kept = Some(client);
-        let still_idle = sleepers.into_iter().zip(moved).filter(|(_, moved)| !moved);
-        self.sleepers().extend(still_idle.map(|(sleeper, _)| sleeper));
+
+        sleepers.retain(|(sequence, _)| {
+            sequences
+                .binary_search_by_key(&key(sequence), key)
+                .is_ok_and(|index| moved.get(index) == Some(&false))
+        });
+        self.sleepers().extend(sleepers);
         Ok(())
     }
 
