@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Error, KafkaOptions,
     consumer::tracking,
+    native::{self, GroupDescription},
     plain_client::{LongLived, Plain},
 };
 
@@ -186,14 +187,28 @@ impl Group {
     /// The client id and host of each member of the group `name`. The list is empty during a rebalance.
     #[doc(hidden)]
     pub async fn members(&self, name: &str) -> Result<Vec<String>, Error> {
+        match self.describe(name).await {
+            Ok(group) if group.is_stable => Ok(group.members),
+            Ok(_) => Ok(Vec::new()),
+            // A new cluster has no coordinators until a client uses a group.
+            Err(Error::Kafka { source: KafkaError::AdminOp(RDKafkaErrorCode::NotCoordinator), .. }) => {
+                Ok(Vec::new())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether the group `name` has members, also during a rebalance. Fails while the group has no coordinator.
+    #[doc(hidden)]
+    pub async fn has_members(&self, name: &str) -> Result<bool, Error> {
+        Ok(!self.describe(name).await?.members.is_empty())
+    }
+
+    async fn describe(&self, name: &str) -> Result<GroupDescription, Error> {
         let name = name.to_owned();
         let describe = move |client: &Plain| {
-            let found = client
-                .fetch_group_list(Some(&name), TIMEOUT)
-                .map_err(Error::kafka("describe a consumer group"))?;
-            let stable = found.groups().iter().filter(|group| group.state() == "Stable");
-            let members = stable.flat_map(|group| group.members());
-            Ok(members.map(|member| format!("{}{}", member.client_id(), member.client_host())).collect())
+            native::describe_group(client.client(), &name, TIMEOUT)
+                .map_err(Error::kafka("describe a consumer group"))
         };
         self.client.run(describe).await
     }

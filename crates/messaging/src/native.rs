@@ -1,7 +1,11 @@
 //! The librdkafka functions that the rdkafka crate does not wrap.
 #![expect(unsafe_code, reason = "the rdkafka crate has no safe functions for this")]
 
-use std::{ffi::CString, ptr, time::Duration};
+use std::{
+    ffi::{CStr, CString},
+    ptr,
+    time::Duration,
+};
 
 use rdkafka::{
     ClientContext,
@@ -24,12 +28,13 @@ impl Drop for Response {
 fn request(
     client: &Client<impl ClientContext>,
     timeout: Duration,
-    send: impl FnOnce(*const c::rd_kafka_AdminOptions_t, *mut c::rd_kafka_queue_t),
+    send: impl FnOnce(*mut c::rd_kafka_AdminOptions_t, *mut c::rd_kafka_queue_t),
 ) -> KafkaResult<Response> {
     let timeout_ms = timeout.as_millis() as i32;
     // SAFETY: The client outlives this call. librdkafka copies the options, and keeps its own reference to the queue.
     unsafe {
-        let options = c::rd_kafka_AdminOptions_new(client.native_ptr(), c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
+        let options =
+            c::rd_kafka_AdminOptions_new(client.native_ptr(), c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
         c::rd_kafka_AdminOptions_set_request_timeout(options, timeout_ms, ptr::null_mut(), 0);
         let queue = c::rd_kafka_queue_new(client.native_ptr());
         send(options, queue);
@@ -50,7 +55,11 @@ fn check(code: c::rd_kafka_resp_err_t) -> KafkaResult<()> {
 }
 
 /// Returns `None` if the broker has no topic ids. Blocks for up to `timeout`.
-pub(crate) fn topic_id(client: &Client<impl ClientContext>, topic: &str, timeout: Duration) -> KafkaResult<Option<u128>> {
+pub(crate) fn topic_id(
+    client: &Client<impl ClientContext>,
+    topic: &str,
+    timeout: Duration,
+) -> KafkaResult<Option<u128>> {
     let name = CString::new(topic)?;
     // SAFETY: librdkafka copies the name and the collection. The other pointers are valid while `response` lives.
     // `rd_kafka_error_code` accepts null.
@@ -77,11 +86,93 @@ pub(crate) fn topic_id(client: &Client<impl ClientContext>, topic: &str, timeout
 }
 
 /// Returns the log start offset from the partition's latest fetch response, without a request.
-pub(crate) fn fetched_log_start(client: &Client<impl ClientContext>, topic: &str, partition: i32) -> Option<i64> {
+pub(crate) fn fetched_log_start(
+    client: &Client<impl ClientContext>,
+    topic: &str,
+    partition: i32,
+) -> Option<i64> {
     let name = CString::new(topic).ok()?;
     let mut start = -1;
     let mut end = -1;
     // SAFETY: All pointers are valid during the call.
-    unsafe { c::rd_kafka_get_watermark_offsets(client.native_ptr(), name.as_ptr(), partition, &mut start, &mut end) };
+    unsafe {
+        c::rd_kafka_get_watermark_offsets(client.native_ptr(), name.as_ptr(), partition, &mut start, &mut end)
+    };
     (start >= 0).then_some(start)
+}
+
+pub(crate) struct GroupDescription {
+    pub(crate) is_stable: bool,
+    /// The client id and host of each member.
+    pub(crate) members: Vec<String>,
+}
+
+/// Describes a group of the classic or the consumer protocol. Blocks for up to `timeout` per request.
+///
+/// This tries each broker, because librdkafka's own lookup of the coordinator does not suit a long-lived client. It
+/// keeps a former coordinator in its cache, and uses freed memory if the lookup ends after the request has timed out.
+pub(crate) fn describe_group(
+    client: &Client<impl ClientContext>,
+    group: &str,
+    timeout: Duration,
+) -> KafkaResult<GroupDescription> {
+    let name = CString::new(group)?;
+    let mut failure = KafkaError::AdminOp(RDKafkaErrorCode::NotCoordinator);
+    for broker in broker_ids(client, timeout)? {
+        match describe_group_at(client, broker, &name, timeout) {
+            Ok(description) => return Ok(description),
+            Err(KafkaError::AdminOp(RDKafkaErrorCode::NotCoordinator)) => {}
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+fn broker_ids(client: &Client<impl ClientContext>, timeout: Duration) -> KafkaResult<Vec<i32>> {
+    // SAFETY: `nodes` has `count` elements, which are valid while `response` lives.
+    unsafe {
+        let response = request(client, timeout, |options, queue| {
+            c::rd_kafka_DescribeCluster(client.native_ptr(), options, queue);
+        })?;
+
+        let mut count = 0;
+        let result = c::rd_kafka_event_DescribeCluster_result(response.0);
+        let nodes = c::rd_kafka_DescribeCluster_result_nodes(result, &mut count);
+        Ok((0..count).map(|index| c::rd_kafka_Node_id(*nodes.add(index))).collect())
+    }
+}
+
+fn describe_group_at(
+    client: &Client<impl ClientContext>,
+    broker: i32,
+    name: &CStr,
+    timeout: Duration,
+) -> KafkaResult<GroupDescription> {
+    // SAFETY: librdkafka copies the name. The other pointers are valid while `response` lives, and a member's strings
+    // are never null. `rd_kafka_error_code` accepts null.
+    unsafe {
+        let response = request(client, timeout, |options, queue| {
+            c::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
+            c::rd_kafka_DescribeConsumerGroups(client.native_ptr(), &mut name.as_ptr(), 1, options, queue);
+        })?;
+
+        let mut count = 0;
+        let result = c::rd_kafka_event_DescribeConsumerGroups_result(response.0);
+        let groups = c::rd_kafka_DescribeConsumerGroups_result_groups(result, &mut count);
+        if count == 0 {
+            return Err(KafkaError::AdminOp(RDKafkaErrorCode::BadMessage));
+        }
+        let group = *groups;
+        check(c::rd_kafka_error_code(c::rd_kafka_ConsumerGroupDescription_error(group)))?;
+
+        let members = (0..c::rd_kafka_ConsumerGroupDescription_member_count(group)).map(|index| {
+            let member = c::rd_kafka_ConsumerGroupDescription_member(group, index);
+            let id = CStr::from_ptr(c::rd_kafka_MemberDescription_client_id(member));
+            let host = CStr::from_ptr(c::rd_kafka_MemberDescription_host(member));
+            format!("{}{}", id.to_string_lossy(), host.to_string_lossy())
+        });
+        let state = c::rd_kafka_ConsumerGroupDescription_state(group);
+        let is_stable = state == c::rd_kafka_consumer_group_state_t::RD_KAFKA_CONSUMER_GROUP_STATE_STABLE;
+        Ok(GroupDescription { is_stable, members: members.collect() })
+    }
 }

@@ -256,3 +256,32 @@ async fn consumer_configured_with_two_members_reads_all_records_before_it_stops(
     let seen = consume(&topic, ConsumeMode::UntilIdle, async || {}, CancellationToken::new()).await;
     assert_eq!(seen.values().map(Vec::len).sum::<usize>() as i64, KEYS);
 }
+
+#[tokio::test]
+async fn members_are_found_with_both_group_protocols() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    for protocol in ["classic", "consumer"] {
+        let name = format!("{topic}-{protocol}");
+        let group = messaging::Group::new(&kafka, &name).unwrap();
+        group.committed(std::slice::from_ref(&topic)).await.unwrap();
+        assert!(!group.has_members(&name).await.unwrap());
+
+        let consumer: BaseConsumer = ClientConfig::new()
+            .set("bootstrap.servers", &kafka.brokers)
+            .set("client.id", "mailer")
+            .set("group.id", &name)
+            .set("group.protocol", protocol)
+            .create()
+            .unwrap();
+        consumer.subscribe(&[&topic]).unwrap();
+        let member = testkit::until("the member", async || {
+            drop(consumer.poll(Duration::ZERO));
+            group.members(&name).await.unwrap().pop()
+        })
+        .await;
+
+        assert!(member.starts_with("mailer"), "{member}");
+        assert!(group.has_members(&name).await.unwrap());
+    }
+}
