@@ -48,3 +48,39 @@ pub async fn advance_offsets(
     };
     rows.iter().map(place).collect()
 }
+
+/// Records that Kafka deleted the offsets from `first` up to but excluding `end` before they were read. Does nothing if
+/// the partition has no stored offset, or if the inbox lacks migration 0009.
+pub async fn record_gap(
+    tx: &impl ConnectionTrait,
+    consumer: &str,
+    group: &str,
+    first: &Place,
+    end: i64,
+) -> Result<(), DbErr> {
+    let sql = "select from pg_attribute where attrelid = to_regclass('inbox_offsets') and attname = 'gap'";
+    if tx.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_none() {
+        return Ok(());
+    }
+
+    let gap = format!("Kafka deleted the offsets {} to {} before they were read", first.offset, end - 1);
+    let sql = "update inbox_offsets set gap = $5, gap_end = $6
+                where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and gap_end < $6";
+    let values: [Value; 6] = [
+        consumer.into(),
+        group.into(),
+        first.topic.as_str().into(),
+        first.partition.into(),
+        gap.into(),
+        end.into(),
+    ];
+    tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await.map(drop)
+}
+
+/// Counts the partitions in which `consumer` has a gap that no operator has accepted.
+pub async fn count_gaps(db: &impl ConnectionTrait, consumer: &str) -> Result<usize, DbErr> {
+    // `to_jsonb` lets the query run before migration 0009 has added the column.
+    let sql = "select from inbox_offsets o where consumer = $1 and to_jsonb(o) ->> 'gap' is not null";
+    let values: [Value; 1] = [consumer.into()];
+    Ok(db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?.len())
+}

@@ -1,12 +1,9 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
 pub use crate::{
-    consumer::{
-        backoff,
-        manual::ManualMember,
-    },
+    consumer::{backoff, manual::ManualMember, tracking::gap_of},
     headers::Exact,
-    processing::{count_retry, start_span},
+    processing::{count_retry, report_gaps, start_span},
     reader::has_records,
     redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},

@@ -9,7 +9,7 @@ use std::{
 use events::{Envelope, Place};
 use opentelemetry::{
     KeyValue,
-    metrics::{Counter, Histogram},
+    metrics::{Counter, Gauge, Histogram},
 };
 use telemetry::{catalogue, context, metrics, spans};
 use tracing::{Instrument, Span};
@@ -18,6 +18,7 @@ use crate::ApplyError;
 
 static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_EVENTS));
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
+static GAPS: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_GAPS));
 static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::CONSUMER_BATCH));
 
 /// The time limit for applying one batch. The database driver's sockets have no TCP keepalive, so without a limit the
@@ -109,6 +110,11 @@ impl Processing {
 /// Increments the retry counter of `group`.
 pub fn count_retry(group: &str, reason: &'static str) {
     RETRIES.add(1, &[KeyValue::new("group", group.to_owned()), KeyValue::new("reason", reason)]);
+}
+
+/// Exports the number of partitions in which `group` has a gap that no operator has accepted.
+pub fn report_gaps(group: &str, partitions: usize) {
+    GAPS.record(partitions as f64, &[KeyValue::new("group", group.to_owned())]);
 }
 
 /// Starts the span in which an event is processed, and makes it the parent in the envelope's trace context.

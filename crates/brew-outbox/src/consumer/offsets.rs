@@ -3,7 +3,11 @@
 
 use std::time::Duration;
 
-use messaging::{Offsets, Progress, Step};
+use inbox::internal::{count_gaps, record_gap};
+use messaging::{
+    Offsets, Progress, Step,
+    internal::{gap_of, report_gaps},
+};
 use sea_orm::{DatabaseTransaction, DbErr};
 
 use super::{Consumer, ConsumerOptions, Place};
@@ -48,6 +52,12 @@ impl Consumer {
         tx: &DatabaseTransaction,
         steps: &[Step],
     ) -> Result<Option<Offsets>, DbErr> {
+        for step in steps {
+            let Some(gap) = gap_of(step) else { continue };
+            let first = Place { topic: step.topic.clone(), partition: step.partition, offset: gap.start };
+            record_gap(tx, self.name, &self.options.group, &first, gap.end).await?;
+        }
+
         let steps = steps.iter().map(|Step { topic, partition, from, to, .. }| {
             (Place { topic: topic.clone(), partition: *partition, offset: *from }, *to)
         });
@@ -60,7 +70,12 @@ impl Consumer {
         let tx = database::session::begin_on_pool(&self.db).await?;
         match self.take_steps(&tx, steps).await? {
             Some(offsets) => Ok(Progress::Behind(offsets)),
-            None => tx.commit().await.map(|()| Progress::Applied(Vec::new())),
+            None => {
+                let gaps = count_gaps(&tx, self.name).await?;
+                tx.commit().await?;
+                report_gaps(self.name, gaps);
+                Ok(Progress::Applied(Vec::new()))
+            }
         }
     }
 }

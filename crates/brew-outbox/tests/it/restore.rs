@@ -230,3 +230,31 @@ async fn consumer_fails_and_suggests_migrating_if_a_restored_backup_lacks_the_in
     fixture.consumer.clone().drain(each(record)).await.unwrap();
     fixture.assert_applied_once_in_order(10).await;
 }
+
+impl Fixture {
+    /// Publishes three events of one aggregate, deletes the offsets before `log_start`, and consumes the rest.
+    async fn drain_after_retention(&self, log_start: i64) {
+        let topic = &self.topic;
+        self.publish(&format!("select outbox_append('0', '{topic}', '0') from generate_series(1, 3)")).await;
+        let partition = testkit::read(topic).await[0].partition;
+        messaging::admin::delete_records(&testkit::kafka(), topic, partition, log_start).await.unwrap();
+        self.consumer.clone().drain(each(record)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn records_that_expire_unread_are_recorded_as_a_gap() {
+    let fixture = Fixture::new().await;
+    fixture.drain_after_retention(1).await;
+    assert_eq!(fixture.database.number("select count(gap) from inbox_offsets").await, 0);
+
+    fixture.drain_after_retention(5).await;
+    let gap_end = "select gap_end from inbox_offsets
+                    where gap = 'Kafka deleted the offsets 3 to 4 before they were read'";
+    assert_eq!(fixture.database.number(gap_end).await, 5);
+
+    // An older inbox cannot store the gap, which must not stop the consumer.
+    fixture.database.execute("alter table inbox_offsets drop gap, drop gap_end").await;
+    fixture.drain_after_retention(8).await;
+    assert_eq!(fixture.database.number("select count(*) from seen").await, 4);
+}

@@ -101,7 +101,7 @@ where
             return Ok(Applied::Revoked);
         }
         let started = tokio::time::Instant::now();
-        let steps = io.source.expected().steps_past(part.iter().map(|(_, record)| *record));
+        let steps = io.source.steps_past(part.iter().map(|(_, record)| *record), records);
         match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect(), steps.clone()).await {
             Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
             Ok(Progress::Applied(held)) => {
@@ -140,8 +140,8 @@ where
     // database's offsets for all assigned partitions instead.
     for delay in backoff() {
         let steps = match records {
-            [] => io.source.expected().checks(),
-            _ => io.source.expected().steps_past(records.iter()),
+            [] => io.source.checks(),
+            _ => io.source.steps_past(records.iter(), records),
         };
         if steps.is_empty() {
             break;

@@ -70,6 +70,8 @@ pub(super) struct Source {
     /// Whether the offsets are stored in the database too. See `tracking.rs`.
     pub(super) is_tracked: bool,
     next_offset_check: Instant,
+    /// Whether the latest wait for a record timed out, which shows that no prefetched records are left.
+    is_idle: bool,
     /// The partitions that were rewound, and whose new offsets are not committed yet.
     rewound: Partitions,
     denied_at: OnceLock<Instant>,
@@ -125,6 +127,7 @@ impl Source {
             recent_batch_size: None,
             is_tracked: false,
             next_offset_check: Instant::now(),
+            is_idle: false,
             rewound: Partitions::new(),
             denied_at: OnceLock::new(),
             presumed_denied_until: None,
@@ -181,16 +184,25 @@ impl Source {
                 break record;
             }
             tokio::select! {
+                biased;
                 () = shutdown.cancelled() => return Ok(Collected::End),
                 record = self.receive() => if let Some(record) = record? { break record },
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => {
                     self.recent_batch_size = self.recent_batch_size.and(Some(0.0));
+                    self.is_idle = true;
                     if mode == ConsumeMode::UntilIdle && !self.is_offset_check_due() && self.at_end().await? {
-                        return Ok(Collected::End);
+                        let unchanged = self.expected().checks();
+                        if self.checks() == unchanged {
+                            return Ok(Collected::End);
+                        }
+                        // Pass trailing markers first. Once they expire, the next run would take them for a gap.
+                        self.next_offset_check = Instant::now();
                     }
                 }
             }
         };
+        self.is_idle = false;
+
         let mut records = vec![first];
         let wait = self
             .recent_batch_size
@@ -297,13 +309,59 @@ impl Source {
             self.buffered.retain(|record| !is_new(&record.topic, record.partition));
         }
         self.expected().set_committed(&committed);
+        self.is_idle = false;
         self.next_offset_check = Instant::now();
         Ok(())
     }
 
+    /// Returns the steps that advance the database's offsets past `part`, which is a part of `batch`.
+    pub(super) fn steps_past<'r>(
+        &self,
+        part: impl Iterator<Item = &'r Verbatim>,
+        batch: &[Verbatim],
+    ) -> Vec<Step> {
+        let mut steps = self.expected().steps_past(part);
+        for step in &mut steps {
+            if !self.expected().is_untracked(&step.topic, step.partition) {
+                let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
+                step.gap = step.find_gap(log_start, batch);
+            }
+        }
+        steps
+    }
+
+    /// Returns the steps of an offset check. They also pass the transaction markers and gaps that no record follows.
+    /// Call this only when every collected record is settled.
+    pub(super) fn checks(&self) -> Vec<Step> {
+        let mut steps = self.expected().checks();
+        if !self.buffered.is_empty() {
+            return steps;
+        }
+
+        let positions = self.positions();
+        for step in &mut steps {
+            if self.expected().is_untracked(&step.topic, step.partition) {
+                continue;
+            }
+            let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
+            step.to = step.to.max(positions.get(&step.topic, step.partition));
+            // A busy member may still have the deleted records in its prefetch queue.
+            if self.is_idle {
+                step.to = step.to.max(log_start);
+            }
+            step.gap = step.find_gap(log_start, &[]);
+        }
+        steps
+    }
+
     /// Updates the expected offsets after the database has committed the offset changes in `steps`.
     pub(super) fn stepped(&self, steps: &[Step]) {
-        steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
+        for Step { topic, partition, to, gap, .. } in steps {
+            self.expected().set(topic, *partition, *to);
+            if let Some(offsets) = gap {
+                tracing::error!(%topic, partition, ?offsets, "Kafka deleted records before they were read");
+            }
+        }
     }
 
     /// Starts to track the partitions whose committed offsets an offset check has just copied to the database.
@@ -314,7 +372,13 @@ impl Source {
         let untracked = steps.iter().filter(|step| self.expected().is_untracked(&step.topic, step.partition));
         let offsets = untracked.map(|step| (step.topic.as_str(), step.partition, step.to)).collect();
         match self.commit(offsets).await {
-            Ok(()) => self.stepped(steps),
+            Ok(()) => {
+                self.stepped(steps);
+                let advanced = steps.iter().filter(|step| step.from < step.to);
+                self.store_offsets(
+                    &advanced.map(|step| (step.topic.as_str(), step.partition, step.to)).collect(),
+                );
+            }
             Err(error) => {
                 tracing::warn!(error = telemetry::chain(&error), "the next offset check will commit again")
             }

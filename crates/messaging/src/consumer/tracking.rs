@@ -9,8 +9,11 @@
 //! A tracked consumer's offset commits carry [`METADATA`]. A committed offset without that metadata was set by an
 //! operator or by an older version of Brew. The consumer accepts such an offset without comparing it with the
 //! database's offset. It stores that offset in the database, and then commits it again with the metadata.
+//!
+//! A **gap** is a range of offsets that Kafka deleted before the consumer read them. The step that passes a gap carries
+//! it, so that one transaction stores both.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use rdkafka::{Offset, TopicPartitionList};
 
@@ -31,6 +34,28 @@ pub struct Step {
     pub from: i64,
     /// The offset to store.
     pub to: i64,
+    pub(super) gap: Option<Range<i64>>,
+}
+
+impl Step {
+    /// The range from the first to the last offset of this step that is below `log_start` and not among `records`.
+    pub(super) fn find_gap(&self, log_start: i64, records: &[Verbatim]) -> Option<Range<i64>> {
+        let is_unread = |offset: &i64| {
+            !records.iter().any(|one| {
+                one.offset == *offset && one.partition == self.partition && one.topic == self.topic
+            })
+        };
+        let mut deleted = self.from..self.to.min(log_start);
+        let first = deleted.find(is_unread)?;
+        let last = deleted.rfind(is_unread).unwrap_or(first);
+        Some(first..last + 1)
+    }
+}
+
+/// The offsets that `step` passes although Kafka deleted them unread.
+#[must_use]
+pub fn gap_of(step: &Step) -> Option<Range<i64>> {
+    step.gap.clone()
 }
 
 /// The result of a transaction of a tracked consumer.
@@ -131,7 +156,7 @@ impl ExpectedOffsets {
                 Expected::Any(_) => 0,
                 Expected::AtLeast(offset) => *offset,
             };
-            (from != to).then(|| Step { topic: topic.to_owned(), partition, from, to })
+            (from != to).then(|| Step { topic: topic.to_owned(), partition, from, to, gap: None })
         };
         next_offsets.iter().filter_map(step).collect()
     }
@@ -145,7 +170,7 @@ impl ExpectedOffsets {
                 Expected::Any(committed) => (0, committed?),
                 Expected::Unknown => return None,
             };
-            Some(Step { topic: topic.clone(), partition: *partition, from, to })
+            Some(Step { topic: topic.clone(), partition: *partition, from, to, gap: None })
         };
         self.0.iter().filter_map(check).collect()
     }

@@ -11,10 +11,11 @@ use std::{
     time::Duration,
 };
 
-use messaging::{ApplyError, ConsumeMode, Consumer, ConsumerOptions, Headers, Received, Record};
+use messaging::{ApplyError, ConsumeMode, Consumer, ConsumerOptions, Headers, Progress, Received, Record};
 use rdkafka::{
     ClientConfig, TopicPartitionList,
     consumer::{BaseConsumer, Consumer as _},
+    producer::{FutureProducer, FutureRecord, Producer as _},
 };
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -284,4 +285,33 @@ async fn members_are_found_with_both_group_protocols() {
         assert!(member.starts_with("mailer"), "{member}");
         assert!(group.has_members(&name).await.unwrap());
     }
+}
+
+#[tokio::test]
+async fn tracked_member_commits_past_a_trailing_transaction_marker() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let timeout = Duration::from_secs(30);
+    let producer: FutureProducer = ClientConfig::new()
+        .set("bootstrap.servers", &kafka.brokers)
+        .set("transactional.id", &topic)
+        .create()
+        .unwrap();
+    producer.init_transactions(timeout).unwrap();
+    producer.begin_transaction().unwrap();
+    producer.send(FutureRecord::to(&topic).key("key").payload("{}"), timeout).await.unwrap();
+    producer.commit_transaction(timeout).unwrap();
+    testkit::until("the marker", async || testkit::read(&topic).await.pop()).await;
+
+    let consumer = Consumer::new(&kafka, &options(&topic), "tester", ConsumeMode::UntilIdle).unwrap();
+    let decode = |_: &Received| Ok::<_, String>(());
+    let apply = |_, _| std::future::ready(Ok(Progress::Applied(Vec::new())));
+    let on_dead_letter = |_: Received| std::future::ready(Ok::<(), ApplyError>(()));
+    consumer
+        .tracked(true)
+        .run_with_steps(decode, apply, on_dead_letter, CancellationToken::new())
+        .await
+        .unwrap();
+
+    Group::of(&topic).wait_until_committed(2, "the offset after the marker").await;
 }
