@@ -87,6 +87,31 @@ pub async fn record_dead_letter(
     rows.insert(db, consumer).await.map_err(Error::Waits)
 }
 
+/// Returns the first `limit` dead letters of `aggregates` in the partition of `last`, up to and including `last`.
+/// The result maps each original offset to its aggregate.
+pub async fn held_offsets(
+    db: &impl ConnectionTrait,
+    consumer: &str,
+    aggregates: Vec<String>,
+    last: &Place,
+    limit: i64,
+) -> Result<BTreeMap<i64, String>, DbErr> {
+    let sql = "select record_offset, aggregate_id from dead_letter_waits
+                where consumer = $1 and aggregate_id = any ($2::text[])
+                  and topic = $3 and partition = $4 and record_offset <= $5
+                order by record_offset limit $6";
+    let values: [Value; 6] = [
+        consumer.into(),
+        aggregates.into(),
+        last.topic.as_str().into(),
+        last.partition.into(),
+        last.offset.into(),
+        limit.into(),
+    ];
+    let rows = db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    rows.iter().map(|row| Ok((row.try_get("", "record_offset")?, row.try_get("", "aggregate_id")?))).collect()
+}
+
 /// Locks the `dead_letter_waits` rows of the aggregates in `batch`, and returns them grouped by aggregate.
 async fn lock_dead_letters(
     tx: &DatabaseTransaction,

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use database::internal::with_incarnation;
 
 pub use crate::{
+    blocked::held_offsets,
     offsets::{count_gaps, record_gap},
     session::{Parameters, Session, Statements},
     status::{ConsumerStatus, OLD_AFTER, consumer_status},

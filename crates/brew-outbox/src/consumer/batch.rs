@@ -8,7 +8,9 @@ use messaging::{ApplyError, HeldBack, Offsets, Processing, Progress, Step};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 use telemetry::spans::statements_under;
 
-use super::{Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received};
+use super::{
+    Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received, catch_up::CatchUp,
+};
 use crate::CancellationToken;
 
 /// A handler that applies a whole batch of events in one transaction, so it can use one statement for all of them.
@@ -85,11 +87,11 @@ enum Transacted<O> {
     Behind(Offsets),
 }
 
-struct Decoded<E> {
-    envelope: Envelope,
+pub(super) struct Decoded<E> {
+    pub(super) envelope: Envelope,
     event: E,
-    place: Place,
-    first_place: Place,
+    pub(super) place: Place,
+    pub(super) first_place: Place,
 }
 
 impl Consumer {
@@ -134,24 +136,28 @@ impl Consumer {
         handler: &H,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
-        let decode = |record: &Received| {
-            let envelope = match self.event_id_header {
-                Some(name) => {
-                    inbox::envelope_by_event_id(name, |name| record.header(name), record.aggregate())
-                }
-                None => Envelope::from_headers(record.header_pairs()),
-            };
-            let envelope = envelope.map_err(|error| error.to_string())?;
-            let event = handler.decode(&envelope, record)?;
-            Ok::<_, String>(event.map(|event| Decoded {
-                envelope,
-                event,
-                place: record.place(),
-                first_place: record.first_place(),
-            }))
-        };
+        let decode = |record: &Received| self.decode(handler, record);
         let process = |records, steps| self.process(handler, records, steps);
         consumer.run_with_steps(decode, process, |record| self.block_aggregate(record), shutdown).await
+    }
+
+    pub(super) fn decode<H: BatchHandler>(
+        &self,
+        handler: &H,
+        record: &Received,
+    ) -> Result<Option<Decoded<H::Event>>, String> {
+        let envelope = match self.event_id_header {
+            Some(name) => inbox::envelope_by_event_id(name, |name| record.header(name), record.aggregate()),
+            None => Envelope::from_headers(record.header_pairs()),
+        };
+        let envelope = envelope.map_err(|error| error.to_string())?;
+        let event = handler.decode(&envelope, record)?;
+        Ok(event.map(|event| Decoded {
+            envelope,
+            event,
+            place: record.place(),
+            first_place: record.first_place(),
+        }))
     }
 
     async fn process<H: BatchHandler>(
@@ -163,6 +169,23 @@ impl Consumer {
         if records.is_empty() {
             return Ok(database::with_timeout(self.take_steps_alone(&steps)).await.map_err(Failure::from)?);
         }
+
+        let mut progress = self.apply(handler, &records, &steps).await?;
+        if self.options.dead_letter_aggregates_wait
+            && let Progress::Applied(held) = &mut progress
+        {
+            CatchUp::new(self, handler, steps).run(&records, held).await;
+        }
+        Ok(progress)
+    }
+
+    /// Applies `records` and takes `steps` in one transaction.
+    pub(super) async fn apply<H: BatchHandler>(
+        &self,
+        handler: &H,
+        records: &[Arc<Option<Decoded<H::Event>>>],
+        steps: &[Step],
+    ) -> Result<Progress, ApplyError> {
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
         // Each attempt at the batch overwrites the envelopes' trace context with its own spans. Work on copies, so that
         // a retry starts from the original trace context.
@@ -171,9 +194,9 @@ impl Consumer {
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));
         let (mut output, mut behind) = (None, None);
         let attempts = async {
-            let transacted = match self.transact(handler, &wanted, &envelopes, &steps, false).await {
+            let transacted = match self.transact(handler, &wanted, &envelopes, steps, false).await {
                 Err(Failure(ApplyError::Conflict(_))) => {
-                    self.transact(handler, &wanted, &envelopes, &steps, true).await?
+                    self.transact(handler, &wanted, &envelopes, steps, true).await?
                 }
                 first => first?,
             };

@@ -1,6 +1,7 @@
 //! Consumers that apply each event once. This module handles deduplication, commits, offsets, retries and dead letters.
 
 mod batch;
+mod catch_up;
 mod each;
 mod failure;
 mod offsets;

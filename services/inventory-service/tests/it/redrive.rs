@@ -121,13 +121,28 @@ async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redriv
     redrive_all(&[&dead[0]]).await;
     inventory.send(&[cancelled(), order(17, &[("latte", 1)])]).await;
     redrive_all(&[&dead[1]]).await;
-    assert_eq!(inventory.consume_in_order().await, (3, 0, 1));
-    assert_eq!(inventory.answers().await, ["stock.reserved", "stock.committed"]);
+    // The number of duplicates depends on where the batches end.
+    let counts = inventory.consume_in_order().await;
+    assert!(matches!(counts, (4, _, 0)), "{counts:?}");
+    assert_eq!(inventory.answers().await, ["stock.reserved", "stock.committed", "stock.released"]);
+    assert_eq!(inventory.waiting().await, 0);
+}
 
-    let last = inventory.read_dead_letters().await.pop().unwrap();
-    assert_eq!(last.received.header(header::EVENT_TYPE), Some("order.cancelled"));
-    redrive_all(&[&last]).await;
-    assert_eq!(inventory.consume_in_order().await, (1, 0, 0));
+#[tokio::test]
+async fn one_redrive_frees_an_aggregate_that_keeps_getting_events() {
+    let inventory = Inventory::new().await;
+    inventory.reject_order_13().await;
+    inventory.send(&[order(13, &[("latte", 1)])]).await;
+    assert_eq!(inventory.consume_in_order().await, (0, 0, 1));
+    inventory.accept_order_13().await;
+
+    // The confirmation arrives too late for the redrive, but before the redriven copy.
+    let dead = inventory.read_dead_letters().await;
+    inventory.send(&[confirmed()]).await;
+    redrive_all(&[&dead[0]]).await;
+    inventory.send(&[cancelled()]).await;
+    inventory.consume_in_order().await;
+
     assert_eq!(inventory.answers().await, ["stock.reserved", "stock.committed", "stock.released"]);
     assert_eq!(inventory.waiting().await, 0);
 }

@@ -1,0 +1,148 @@
+//! Applies the records that waited behind a dead letter, once its redriven copy is accepted.
+//!
+//! A redrive alone cannot free a busy aggregate. A new record arrives before the copies do, becomes a dead letter, and
+//! blocks the aggregate again. The consumer therefore reads the held records from their original positions.
+//!
+//! The inbox still enforces their order. If a record is missing or fails, it and its successors stay dead letters.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use inbox::internal::held_offsets;
+use messaging::{HeldBack, Offsets, Progress, RangeReader, Received, Step};
+use tokio::time::{Instant, timeout_at};
+
+use super::{BatchHandler, Consumer, Failure, Place, batch::Decoded};
+
+/// No transaction starts after this time, because the member's other records wait meanwhile.
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+const MAX_RECORDS_PER_PARTITION: i64 = 20_000;
+
+/// The catch-up after one committed batch.
+pub(super) struct CatchUp<'a, H> {
+    consumer: &'a Consumer,
+    handler: &'a H,
+    /// Steps that only verify the batch's offsets. A restore could otherwise remove a held record's predecessors.
+    checks: Vec<Step>,
+    deadline: Instant,
+    /// The original positions of the records that are no longer held.
+    freed: BTreeSet<Place>,
+}
+
+impl<'a, H: BatchHandler> CatchUp<'a, H> {
+    pub(super) fn new(consumer: &'a Consumer, handler: &'a H, mut steps: Vec<Step>) -> Self {
+        for step in &mut steps {
+            step.from = step.to;
+        }
+        Self {
+            consumer,
+            handler,
+            checks: steps,
+            deadline: Instant::now() + TIME_LIMIT,
+            freed: BTreeSet::new(),
+        }
+    }
+
+    /// Catches up on the redriven aggregates of `batch`. Removes the records that need no dead letter from `held`.
+    pub(super) async fn run(mut self, batch: &[Arc<Option<Decoded<H::Event>>>], held: &mut Vec<HeldBack>) {
+        for (last, aggregates) in redriven_aggregates(batch, held) {
+            if let Err(error) = self.read_partition(&last, aggregates).await {
+                tracing::warn!(%error, place = %last, "failed to read held records; they stay dead letters");
+            }
+        }
+
+        held.retain(|one| {
+            Option::as_ref(&batch[one.position])
+                .is_none_or(|record| !self.freed.contains(&record.first_place))
+        });
+    }
+
+    async fn read_partition(&mut self, last: &Place, aggregates: Vec<String>) -> Result<(), Failure> {
+        let consumer = self.consumer;
+        let query = held_offsets(&consumer.db, consumer.name, aggregates, last, MAX_RECORDS_PER_PARTITION);
+        let mut held = timeout_at(self.deadline, query).await.map_err(Failure::retry)??;
+        let Some(lowest) = held.keys().next().copied() else { return Ok(()) };
+        let highest = held.keys().next_back().copied().unwrap_or(lowest);
+
+        let from = Offsets::from_iter([(last.topic.as_str(), last.partition, lowest)]);
+        let to = Offsets::from_iter([(last.topic.as_str(), last.partition, highest + 1)]);
+        let mut reader = RangeReader::new(&consumer.kafka, &last.topic, &from, &to);
+        while !held.is_empty() {
+            self.check_deadline()?;
+            let read = timeout_at(self.deadline, reader.next_batch()).await.map_err(Failure::retry)?;
+            let Some(records) = read.map_err(|error| Failure::retry(telemetry::chain(&error)))? else {
+                break;
+            };
+
+            // Each aggregate gets its own transactions, so that its failure stops no other aggregate.
+            let mut by_aggregate: BTreeMap<String, Vec<Received>> = BTreeMap::new();
+            for record in records {
+                if let Some(aggregate) = held.remove(&record.offset) {
+                    by_aggregate.entry(aggregate).or_default().push(record);
+                }
+            }
+            for (aggregate, records) in by_aggregate {
+                if let Err(error) = self.apply(&aggregate, &records).await {
+                    tracing::warn!(%error, ?aggregate, "failed to apply held records; they stay dead letters");
+                    held.retain(|_, other| *other != aggregate);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, aggregate: &str, records: &[Received]) -> Result<(), Failure> {
+        let mut decoded = Vec::new();
+        for record in records {
+            if let Ok(Some(one)) = self.consumer.decode(self.handler, record)
+                && one.envelope.aggregate_id == aggregate
+            {
+                decoded.push(Arc::new(Some(one)));
+            }
+        }
+
+        for batch in decoded.chunks(self.consumer.options.batch_max_records.max(1)) {
+            self.check_deadline()?;
+            let Progress::Applied(held) = self.consumer.apply(self.handler, batch, &self.checks).await?
+            else {
+                return Err(Failure::retry("the database is behind the consumer"));
+            };
+            self.freed.extend(accepted(batch, &held).into_iter().map(|one| one.first_place.clone()));
+            if let Some(first) = held.first() {
+                return Err(Failure::retry(&first.reason));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_deadline(&self) -> Result<(), Failure> {
+        if Instant::now() < self.deadline { Ok(()) } else { Err(Failure::retry("timed out")) }
+    }
+}
+
+/// The aggregates with an accepted redriven copy, grouped by the batch's last position in their partition.
+fn redriven_aggregates<E>(
+    batch: &[Arc<Option<Decoded<E>>>],
+    held: &[HeldBack],
+) -> BTreeMap<Place, Vec<String>> {
+    let mut found: BTreeMap<Place, Vec<String>> = BTreeMap::new();
+    for copy in accepted(batch, held).into_iter().filter(|one| one.place != one.first_place) {
+        let mut places = batch.iter().flat_map(Arc::as_ref).map(|one| &one.place);
+        let last =
+            places.rfind(|place| place.topic == copy.place.topic && place.partition == copy.place.partition);
+        found
+            .entry(last.unwrap_or(&copy.place).clone())
+            .or_default()
+            .push(copy.envelope.aggregate_id.clone());
+    }
+    found
+}
+
+/// The records of `batch` that were applied, or skipped as duplicates.
+fn accepted<'b, E>(batch: &'b [Arc<Option<Decoded<E>>>], held: &[HeldBack]) -> Vec<&'b Decoded<E>> {
+    let positions = (0..batch.len()).filter(|position| held.iter().all(|one| one.position != *position));
+    positions.filter_map(|position| Option::as_ref(&batch[position])).collect()
+}
