@@ -6,7 +6,10 @@
 use std::{convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
-use outbox::internal::timers::{self, Outlook};
+use outbox::{
+    internal::timers::{self, Outlook},
+    shared::Sequence,
+};
 use telemetry::{catalogue, internal::Repeats, metrics};
 use tokio::{
     sync::Notify,
@@ -35,7 +38,7 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
 async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
     let mut in_use_until = Instant::now();
     let mut changed_at: Option<Instant> = None;
-    let mut last_value = None;
+    let mut last_sequence: Option<Sequence> = None;
     let errors = Repeats::default();
     loop {
         let mut has_fired = false;
@@ -61,14 +64,14 @@ async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
             in_use_until = now + IN_USE_FOR;
             changed_at = changed_at.or(Some(now));
         }
-        if last_value.is_some_and(|value| value != outlook.sequence.last_value) {
+        if last_sequence.is_some_and(|sequence| sequence != outlook.sequence) {
             changed_at = Some(now);
         }
-        last_value = Some(outlook.sequence.last_value);
+        last_sequence = Some(outlook.sequence);
 
         let min_wait = if now < in_use_until { MIN_WAIT } else { MIN_WAIT_UNUSED };
         // The sequence is unknown if the timers' table is missing or not granted.
-        if round <= min_wait || outlook.sequence.oid == 0 {
+        if round <= min_wait || outlook.sequence == Sequence::default() {
             sleep(round).await;
             continue;
         }

@@ -10,7 +10,7 @@ use crate::Error;
 const PER_STATEMENT: usize = 100;
 
 /// The state of an outbox's id sequence at the time it was read.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Sequence {
     pub(crate) oid: u32,
     /// The last id that a writer has taken from the sequence, or `None` if the sequence is unused.

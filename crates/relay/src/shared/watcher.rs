@@ -2,6 +2,7 @@
 //! to publish.
 
 use std::{
+    collections::HashSet,
     convert::Infallible,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -78,22 +79,20 @@ impl Watcher {
         };
 
         // An outbox's worker and its timers usually wait for the same change, so read that sequence once.
-        let key = |sequence: &Sequence| (sequence.oid, sequence.last_value);
-        let mut sequences: Vec<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
-        sequences.sort_unstable_by_key(key);
-        sequences.dedup();
-
+        let distinct: HashSet<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
+        let sequences: Vec<Sequence> = distinct.into_iter().collect();
         let limit = options.connect_timeout;
         let moved = timeout(limit, moved_sequences(&client, &sequences))
             .await
             .map_err(|_| Error::Silent(limit))??;
         *kept = Some(client);
 
-        sleepers.retain(|(sequence, _)| {
-            sequences
-                .binary_search_by_key(&key(sequence), key)
-                .is_ok_and(|index| moved.get(index) == Some(&false))
-        });
+        let unchanged: HashSet<Sequence> = sequences
+            .into_iter()
+            .zip(moved)
+            .filter_map(|(sequence, moved)| (!moved).then_some(sequence))
+            .collect();
+        sleepers.retain(|(sequence, _)| unchanged.contains(sequence));
         self.sleepers().extend(sleepers);
         Ok(())
     }
