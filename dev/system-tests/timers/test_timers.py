@@ -113,7 +113,9 @@ def test_restore_procedure_publishes_no_cancelled_timer(app: Application) -> Non
     def handle(request: Request) -> int:
         if request.body in failing:
             return 500
-        app.sql(f"select {actions[request.body]} where inbox_accept('{app.name}', '{request.headers['ce-id']}')")
+        app.sql(
+            f"select {actions[request.body]} where inbox_accept('{app.name}', '{request.headers['ce-id']}')"
+        )
         return 204
 
     def has_replayed() -> bool:
@@ -155,7 +157,9 @@ def test_updating_the_business_row_first_makes_a_cancel_reliable(app: Applicatio
 
         writer.execute(update)
         cancelled = pool.submit(app.sql, f"{update}; {cancel}")
-        blocked = "select 1 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+        blocked = (
+            "select 1 from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid))"
+        )
         until("the cancel to wait", lambda: writer.execute(blocked).fetchone())
         writer.execute("select outbox_append('a', 't', '2')")
         writer.commit()
