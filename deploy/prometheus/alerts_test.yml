@@ -469,3 +469,69 @@ tests:
             exp_annotations:
               summary: 'A timer of the orders outbox is overdue'
               runbook: docs/operations/runbook.md#timersareoverdue
+  - name: a consumer has an event that has waited for over five minutes
+    interval: 1m
+    input_series:
+      - series: 'brew_consumer_oldest_waiting_age_seconds{group="ratings", instance="receiver"}'
+        values: '300x20 301x20'
+      - series: 'brew_consumer_oldest_waiting_age_seconds{group="ratings", instance="console"}'
+        values: '300x20 301x20'
+    alert_rule_test:
+      - {eval_time: 22m, alertname: EventsAreWaiting, exp_alerts: []}
+      - eval_time: 24m
+        alertname: EventsAreWaiting
+        exp_alerts:
+          - exp_labels: {severity: page, group: ratings}
+            exp_annotations:
+              summary: 'ratings has an event that has waited for over five minutes'
+              runbook: docs/operations/runbook.md#eventsarewaiting
+  - name: a consumer has parked events that need an operator
+    interval: 1m
+    input_series:
+      - series: 'brew_consumer_waiting_events{group="ratings", instance="receiver", state="parked"}'
+        values: '0x20 1x20'
+      - series: 'brew_consumer_waiting_events{group="ratings", instance="console", state="parked"}'
+        values: '0x20 1x20'
+      - series: 'brew_consumer_waiting_events{group="ratings", instance="console", state="retrying"}'
+        values: '5x41'
+    alert_rule_test:
+      - {eval_time: 22m, alertname: EventsAreParked, exp_alerts: []}
+      - eval_time: 24m
+        alertname: EventsAreParked
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: ratings}
+            exp_annotations:
+              summary: 'ratings has parked events that need an operator'
+              runbook: docs/operations/runbook.md#eventsareparked
+  - name: a consumer has been paused for 15 minutes
+    interval: 1m
+    input_series:
+      - series: 'brew_consumer_paused{group="ratings", instance="receiver"}'
+        values: '0x20 1x20'
+      - series: 'brew_consumer_paused{group="ratings", instance="console"}'
+        values: '0x20 1x20'
+    alert_rule_test:
+      - {eval_time: 22m, alertname: ConsumerIsPaused, exp_alerts: []}
+      - eval_time: 37m
+        alertname: ConsumerIsPaused
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: ratings}
+            exp_annotations:
+              summary: 'ratings has been paused for 15 minutes'
+              runbook: docs/operations/runbook.md#consumerispaused
+  - name: a consumer may have missed records
+    interval: 1m
+    input_series:
+      - series: 'brew_consumer_gaps{group="ratings", instance="receiver"}'
+        values: '0x20 1x20'
+      - series: 'brew_consumer_gaps{group="ratings", instance="console"}'
+        values: '0x20 1x20'
+    alert_rule_test:
+      - {eval_time: 22m, alertname: ConsumerHasGap, exp_alerts: []}
+      - eval_time: 24m
+        alertname: ConsumerHasGap
+        exp_alerts:
+          - exp_labels: {severity: page, group: ratings}
+            exp_annotations:
+              summary: 'ratings may have missed records'
+              runbook: docs/operations/runbook.md#consumerhasgap

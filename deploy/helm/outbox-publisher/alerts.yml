@@ -82,13 +82,45 @@ groups:
           summary: '{{ $labels.group }} has been retrying failed batches for ten minutes: {{ $labels.reason }}'
           runbook: docs/operations/runbook.md#consumertriesagain
       - alert: KeysAreStuck
-        expr: sum by (group, reason) (brew_consumer_stuck_keys) > 0
+        expr: max by (group, reason) (brew_consumer_stuck_keys) > 0
         for: 2m
         labels:
           severity: page
         annotations:
           summary: '{{ $labels.group }} cannot deliver the events of some keys: {{ $labels.reason }}'
           runbook: docs/operations/runbook.md#keysarestuck
+      - alert: EventsAreWaiting
+        expr: max by (group) (brew_consumer_oldest_waiting_age_seconds) > 300
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: '{{ $labels.group }} has an event that has waited for over five minutes'
+          runbook: docs/operations/runbook.md#eventsarewaiting
+      - alert: EventsAreParked
+        expr: max by (group) (brew_consumer_waiting_events{state="parked"}) > 0
+        for: 2m
+        labels:
+          severity: ticket
+        annotations:
+          summary: '{{ $labels.group }} has parked events that need an operator'
+          runbook: docs/operations/runbook.md#eventsareparked
+      - alert: ConsumerIsPaused
+        expr: max by (group) (brew_consumer_paused) > 0
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: '{{ $labels.group }} has been paused for 15 minutes'
+          runbook: docs/operations/runbook.md#consumerispaused
+      - alert: ConsumerHasGap
+        expr: max by (group) (brew_consumer_gaps) > 0
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: '{{ $labels.group }} may have missed records'
+          runbook: docs/operations/runbook.md#consumerhasgap
       - alert: ConsumerIsStopped
         expr: max by (group) (brew_group_stopped) > 0
         for: 2m

@@ -34,7 +34,8 @@ spec:
         {{- range ($root.Files.Get "alerts.yml" | fromYaml).groups }}
         {{- range .rules }}
         {{- if regexMatch $metric .expr }}
-        - {{ set . "expr" (regexReplaceAll "brew_[a-z_]*" .expr (printf "${0}{%s}" $pods)) | toJson }}
+        {{- /* `replace` merges the added selector with one that the rule already has. */}}
+        - {{ set . "expr" (regexReplaceAll "brew_[a-z_]*" .expr (printf "${0}{%s}" $pods) | replace "}{" ", ") | toJson }}
         {{- else if and (eq .alert "ServiceIsAway") (ne (last $) "publisher") }}
         {{- $_ := set .annotations "summary" (printf "No pod of %s can be scraped" (include "brew.name" $)) }}
         - {{ set . "expr" (printf "absent(up{%s} == 1)" $pods) | toJson }}

@@ -45,6 +45,6 @@ spec:
             httpGet: { path: /readyz, port: console, scheme: {{ ternary "HTTPS" "HTTP" (hasKey .Values.console.env "BREW__TLS__CERT_FILE") }} }
 {{- if and .Values.monitoring.enabled .Values.console.tokenSecret (not .Values.console.env.BREW__TLS__CERT_FILE) }}
 ---
-{{ include "brew.monitoring" (list . "brew_group_" "console") }}
+{{ include "brew.monitoring" (list . "brew_(group_|consumer_(waiting|oldest|paused|gaps))" "console") }}
 {{- end }}
 {{- end }}
