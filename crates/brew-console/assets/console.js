@@ -5,10 +5,16 @@
 const SILENCE_MS = 15_000;
 
 /**
- * The values of the ticked boxes. They outlast an update that lacks them because a server could not be read.
+ * The keys of the ticked boxes. They outlast an update that lacks them because a server could not be read.
  * @type {Set<string>}
  */
 const ticked = new Set();
+
+/**
+ * The value alone is ambiguous, because a row and a waiting event of one database can have the same id.
+ * @param {HTMLInputElement} box
+ */
+const key = (box) => `${box.name} ${box.value}`;
 
 /**
  * Replaces the contents of `region`, and keeps what the operator has ticked, opened or focused.
@@ -18,14 +24,14 @@ const ticked = new Set();
 function update(region, html) {
   const boxes = () => [...region.querySelectorAll("input")];
   const sections = () => [...region.querySelectorAll("details")];
-  for (const box of boxes()) box.checked ? ticked.add(box.value) : ticked.delete(box.value);
-  const focused = boxes().find((box) => box === document.activeElement)?.value;
+  for (const box of boxes()) box.checked ? ticked.add(key(box)) : ticked.delete(key(box));
+  const focused = boxes().find((box) => box === document.activeElement);
   const opened = new Set(sections().filter((section) => section.open).map((section) => section.id));
   region.innerHTML = html;
   for (const section of sections()) section.open = opened.has(section.id);
   for (const box of boxes()) {
-    box.checked = ticked.has(box.value);
-    if (box.value === focused) box.focus({ preventScroll: true });
+    box.checked = ticked.has(key(box));
+    if (focused && key(box) === key(focused)) box.focus({ preventScroll: true });
   }
 }
 

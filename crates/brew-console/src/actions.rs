@@ -4,6 +4,7 @@ use operations::{
     Pool,
     actions::{self, Action, Kind, Outcome, Target},
     failures,
+    internal::waiting_failures,
 };
 use outbox::Decider;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use utoipa::ToSchema;
 
 use crate::{
     access::Visitor,
-    monitor::{FailureList, MAX_FAILURES, Samples},
+    monitor::{Consumers, FailureList, MAX_FAILURES, Samples},
     problem::{Problem, Result, panel},
     state::Console,
 };
@@ -19,13 +20,15 @@ use crate::{
 const MAX_REASON_CHARS: usize = 500;
 /// The maximum number of outboxes whose failed rows are listed at once.
 const MAX_OUTBOXES: usize = 20;
+/// The maximum number of receivers whose waiting events are listed at once.
+const MAX_RECEIVERS: usize = 20;
 
 /// An action on a selection of events.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ActionRequest {
     pub(crate) action: Action,
-    /// Up to 500 rows and dead letters.
+    /// Up to 500 rows, waiting events and dead letters.
     pub(crate) targets: Vec<Target>,
     /// For a redrive of rows, a topic that replaces their own.
     #[serde(default)]
@@ -43,6 +46,8 @@ pub(crate) struct ActionRequest {
 pub(crate) struct Failures {
     /// The parked and retrying rows of each outbox that has any.
     pub(crate) rows: Vec<FailureList>,
+    /// The parked and retrying events of each receiver that has any. A parked one can also be in `dead_letters`.
+    pub(crate) waiting_events: Vec<FailureList>,
     /// The dead letters of each topic that has any.
     pub(crate) dead_letters: Vec<FailureList>,
     /// The dead letter topics that were read. A consumer is unknown until it has a row in its inbox.
@@ -51,7 +56,7 @@ pub(crate) struct Failures {
     pub(crate) problems: Vec<String>,
 }
 
-/// Lists the failures of the outbox or dead letter topic `only`, or of all if it is empty.
+/// Lists the failures of the database or dead letter topic `only`, or of all if it is empty.
 pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str) -> Result<Failures> {
     let Samples { outboxes, consumers, problems } = console.monitor.samples().await;
     let mut found =
@@ -74,7 +79,7 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
             Ok(mut failures) => {
                 failures::add_limits(&mut failures, &console.options.kafka).await;
                 let total = if failures.len() < MAX_FAILURES { failures.len() } else { outbox.failed_rows() };
-                found.rows.push(FailureList { source: database.name, total, failures });
+                found.rows.push(FailureList { source: database.name, consumer: None, total, failures });
             }
             Err(problem) => found.problems.push(format!("{}: {problem}", outbox.name)),
         }
@@ -82,18 +87,60 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
     if failing.len() > MAX_OUTBOXES {
         found.problems.push(format!("Only {MAX_OUTBOXES} of {} failing outboxes are listed.", failing.len()));
     }
+
+    add_waiting_events(&mut found, console, pool, &consumers, only).await;
+
     let topics = consumers.dead_letters.iter().filter(|list| is_wanted(&list.source));
     found.dead_letter_topics.extend(topics.clone().map(|list| list.source.clone()));
     found
         .dead_letters
         .extend(topics.clone().filter(|list| list.total > 0).map(|list| FailureList::clone(list)));
     found.problems.extend(consumers.problems.iter().map(Problem::to_string));
-    if wanted.count() + topics.count() == 0 && !only.is_empty() && found.problems.is_empty() {
+    let is_inbox = consumers.all.iter().any(|consumer| consumer.statuses.contains_key(only));
+    if wanted.count() + topics.count() == 0 && !is_inbox && !only.is_empty() && found.problems.is_empty() {
         return Err(Problem::invalid(
-            "source: must be an outbox, or a dead letter topic that the console has found",
+            "source: must be an outbox, or an inbox or a dead letter topic that the console has found",
         ));
     }
     Ok(found)
+}
+
+async fn add_waiting_events(
+    found: &mut Failures,
+    console: &Console,
+    pool: &mut Pool,
+    consumers: &Consumers,
+    only: &str,
+) {
+    let databases = console.monitor.databases();
+    let mut receivers = 0;
+    for consumer in &consumers.all {
+        for (source, status) in &consumer.statuses {
+            let sampled = (status.parked + status.retrying) as usize;
+            let is_wanted = only.is_empty() || source == only;
+            if sampled == 0 || !is_wanted {
+                continue;
+            }
+            // A tenant can have been removed since the sample.
+            let Ok(database) = databases.select(Some(source), "source") else { continue };
+            receivers += 1;
+            if only.is_empty() && receivers > MAX_RECEIVERS {
+                found.problems.push(format!("Only {MAX_RECEIVERS} failing receivers are listed."));
+                return;
+            }
+
+            match panel(source, waiting_failures(pool, &database, &consumer.name, MAX_FAILURES)).await {
+                Ok(failures) if failures.is_empty() => {}
+                Ok(failures) => found.waiting_events.push(FailureList {
+                    source: source.clone(),
+                    consumer: Some(consumer.name.clone()),
+                    total: if failures.len() < MAX_FAILURES { failures.len() } else { sampled },
+                    failures,
+                }),
+                Err(problem) => found.problems.push(format!("{}: {problem}", consumer.name)),
+            }
+        }
+    }
 }
 
 pub(crate) async fn perform(
@@ -118,7 +165,7 @@ pub(crate) async fn perform(
     if may_have_changed(Kind::Row) {
         console.monitor.outboxes.refresh().await;
     }
-    if may_have_changed(Kind::DeadLetter) {
+    if may_have_changed(Kind::DeadLetter) || may_have_changed(Kind::WaitingEvent) {
         console.monitor.consumers.refresh().await;
     }
     Ok(outcomes)

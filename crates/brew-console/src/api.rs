@@ -82,7 +82,7 @@ pub(crate) async fn list_events(
     Ok(Json(list::list(&mut Pool::default(), &console.monitor.databases(), &query).await?))
 }
 
-/// List parked rows, retrying rows and dead letters. Only operators may call this endpoint.
+/// List parked rows, retrying rows, waiting events and dead letters. Only operators may call this endpoint.
 #[utoipa::path(get, path = "/api/v1/failures", params(Only), responses(
     (status = 200, description = "The failures", body = Failures),
     (status = "default", description = "An error", body = Problem)))]
@@ -92,6 +92,7 @@ pub(crate) async fn list_failures(console: App, Query(only): Query<Only>) -> pro
 
 /// Redrive, discard or republish events. Only operators may call this endpoint.
 ///
+/// A redrive retries a waiting event, and a discard skips it.
 /// After an error, the action may be partly done. Repeating it causes at most duplicates.
 #[utoipa::path(post, path = "/api/v1/actions", request_body = ActionRequest, responses(
     (status = 200, description = "The outcome for each target", body = Vec<Outcome>),

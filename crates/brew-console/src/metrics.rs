@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use operations::internal::ConsumerStatus;
 use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 use telemetry::catalogue::{self, Metric};
 
@@ -24,7 +25,7 @@ pub(crate) async fn page(console: App) -> Result<String> {
 fn render(consumers: &Consumers) -> prometheus::Result<String> {
     let registry = Registry::new();
     let mut gauges = BTreeMap::new();
-    let mut set = |metric: Metric, labels: &[&String], value: f64| {
+    let mut set = |metric: Metric, labels: &[&str], value: f64| {
         if !gauges.contains_key(metric.name) {
             let gauge = GaugeVec::new(Opts::new(metric.name, metric.help), metric.labels)?;
             registry.register(Box::new(gauge.clone()))?;
@@ -33,10 +34,10 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
         gauges[metric.name].get_metric_with_label_values(labels).map(|series| series.set(value))
     };
     for (name, count) in &consumers.newcomers {
-        set(catalogue::GROUP_DEAD_LETTERS, &[name], *count as f64)?;
+        set(catalogue::GROUP_DEAD_LETTERS, &[name.as_str()], *count as f64)?;
     }
     for consumer in &consumers.all {
-        let name = &consumer.name;
+        let name = consumer.name.as_str();
         set(catalogue::GROUP_MEMBERS, &[name], consumer.members.len() as f64)?;
         set(catalogue::GROUP_STOPPED, &[name], consumer.is_stopped.into())?;
         if consumer.missing > 0 || !consumer.is_unchecked {
@@ -46,7 +47,20 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
             set(catalogue::GROUP_DEAD_LETTERS, &[name], count as f64)?;
         }
         for (topic, lag) in &consumer.lag_by_topic {
-            set(catalogue::GROUP_LAG, &[name, topic], *lag as f64)?;
+            set(catalogue::GROUP_LAG, &[name, topic.as_str()], *lag as f64)?;
+        }
+
+        // Without a status, the values are unknown and must not appear as zero.
+        if let Some(oldest_ms) = consumer.statuses.values().map(|status| status.oldest_age_ms).max() {
+            let sum =
+                |count: fn(&ConsumerStatus) -> i64| consumer.statuses.values().map(count).sum::<i64>() as f64;
+            let is_paused = consumer.statuses.values().any(|status| status.is_paused);
+            set(catalogue::CONSUMER_WAITING, &[name, "parked"], sum(|status| status.parked))?;
+            set(catalogue::CONSUMER_WAITING, &[name, "retrying"], sum(|status| status.retrying))?;
+            set(catalogue::CONSUMER_WAITING, &[name, "queued"], sum(|status| status.queued))?;
+            set(catalogue::CONSUMER_OLDEST, &[name], oldest_ms as f64 / 1000.0)?;
+            set(catalogue::CONSUMER_PAUSED, &[name], is_paused.into())?;
+            set(catalogue::CONSUMER_GAPS, &[name], sum(|status| status.gaps.len() as i64))?;
         }
     }
     TextEncoder::new().encode_to_string(&registry.gather())

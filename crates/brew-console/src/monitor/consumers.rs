@@ -1,5 +1,5 @@
 //! Reads each consumer's lag and dead letters from Kafka. Also reads the numbers of applied and skipped events from the
-//! consumer's metrics endpoint.
+//! consumer's metrics endpoint, and its waiting events, pause and gaps from its inbox.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -10,9 +10,9 @@ use std::{
 use futures::future::join_all;
 use messaging::{Group, KafkaOptions, admin};
 use operations::{
-    Databases,
+    Databases, Pool,
     dead_letters::{Discovery, consumed_topics, discover, topics},
-    internal::owner,
+    internal::{consumer_statuses, owner},
 };
 use url::Url;
 
@@ -52,6 +52,7 @@ pub(super) struct Reader {
     consumers: BTreeMap<String, Watched>,
     newcomers: BTreeMap<String, usize>,
     next_discovery: Option<Instant>,
+    pool: Pool,
     dead_letters: dead_letters::Reader,
     admin_ports: Vec<(Url, reqwest::Client)>,
 }
@@ -77,6 +78,8 @@ impl Reader {
                 return Consumers { problems: vec![problem], ..Consumers::default() };
             }
         };
+        found.problems.extend(self.read_statuses().await);
+
         let mut metrics = String::new();
         for scraped in join_all(self.admin_ports.iter().map(scrape)).await {
             match scraped {
@@ -112,6 +115,33 @@ impl Reader {
             found.all.push(consumer.clone());
         }
         found
+    }
+
+    /// Reads each inbox once, and returns the problems of those that could not be read.
+    async fn read_statuses(&mut self) -> Vec<Problem> {
+        let mut inboxes = BTreeMap::new();
+        for watched in self.consumers.values_mut() {
+            watched.consumer.statuses.clear();
+            // The shop's consumers are known only by their subscriptions.
+            let subscribed = watched.subscriptions.iter().map(|one| &one.database);
+            inboxes.extend(subscribed.chain(&watched.inboxes).map(|one| (one.name.clone(), one.clone())));
+        }
+
+        let mut problems = Vec::new();
+        for inbox in inboxes.values() {
+            let subject = format!("the consumers in {}", inbox.name);
+            match panel(&subject, consumer_statuses(&mut self.pool, inbox)).await {
+                Ok(statuses) => {
+                    for (name, status) in statuses {
+                        if let Some(watched) = self.consumers.get_mut(&name) {
+                            watched.consumer.statuses.insert(inbox.name.clone(), status);
+                        }
+                    }
+                }
+                Err(problem) => problems.push(problem),
+            }
+        }
+        problems
     }
 
     /// Returns the reasons why the list of consumers is incomplete.

@@ -33,11 +33,14 @@ const FAIL_IF_LOCKED: &str =
     "set local lock_timeout = '1s'; select from dead_letter_decisions, dead_letter_waits limit 0";
 const DECISIONS: &str = "select count(*) from dead_letter_decisions where topic = $1";
 
-/// The failures of one outbox or one dead letter topic.
+/// The failures of one outbox, one receiver or one dead letter topic.
 #[derive(Clone, Default, Serialize, ToSchema)]
 pub(crate) struct FailureList {
-    /// The name of the outbox or of the dead letter topic.
+    /// The name of the outbox, of the receiver's database or of the dead letter topic.
     pub(crate) source: String,
+    /// For waiting events, the name of their consumer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) consumer: Option<String>,
     /// The number of failures, including those that are not listed.
     pub(crate) total: usize,
     /// The first 500 failures, in the order in which they should be redriven.
@@ -110,5 +113,5 @@ async fn list(subscription: Subscription, kafka: KafkaOptions) -> Result<Arc<Fai
         queue.letters = queue.load(batch).await?;
         failures.extend(failures::of_queue(&queue));
     }
-    Ok(Arc::new(FailureList { source: queue.topic, total, failures }))
+    Ok(Arc::new(FailureList { source: queue.topic, consumer: None, total, failures }))
 }

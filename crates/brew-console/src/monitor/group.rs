@@ -6,7 +6,7 @@ use std::{
 };
 
 use messaging::{Group, KafkaOptions, Offsets, internal::has_records};
-use operations::{Database, dead_letters::Subscription};
+use operations::{Database, dead_letters::Subscription, internal::ConsumerStatus};
 
 use super::{History, losses::Losses};
 use crate::problem::Result;
@@ -19,7 +19,7 @@ pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
     /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the Kafka
-    /// consumer group called `name` has committed no offset.
+    /// consumer group called `name` has committed no offset and is not a receiver's.
     pub(crate) lag: Option<i64>,
     pub(crate) lag_by_topic: BTreeMap<String, i64>,
     pub(crate) members: Vec<String>,
@@ -34,6 +34,23 @@ pub(crate) struct Consumer {
     pub(crate) dead_letters: Option<usize>,
     pub(crate) applied: Option<i64>,
     pub(crate) skipped: Option<i64>,
+    /// By the name of the database. An inbox that is unreadable or not migrated has no entry.
+    pub(crate) statuses: BTreeMap<String, ConsumerStatus>,
+}
+
+impl Consumer {
+    /// Names each condition in the consumer's inboxes that needs an operator's attention.
+    pub(crate) fn warnings(&self) -> Vec<&'static str> {
+        let any = |applies: fn(&ConsumerStatus) -> bool| self.statuses.values().any(applies);
+        let warnings = [
+            any(|status| !status.gaps.is_empty()).then_some("gap"),
+            any(|status| status.is_paused).then_some("paused"),
+            any(|status| status.parked > 0).then_some("parked events"),
+            any(|status| status.retrying > 0).then_some("retrying events"),
+            any(ConsumerStatus::has_old_event).then_some("old waiting events"),
+        ];
+        warnings.into_iter().flatten().collect()
+    }
 }
 
 pub(super) struct Watched {
@@ -71,14 +88,23 @@ impl Watched {
     pub(super) async fn read_lag(&mut self, kafka: &KafkaOptions) -> Result<()> {
         let Self { consumer, group, waiting, .. } = self;
         let now = Instant::now();
+        let receiver = consumer.statuses.values().find(|status| status.is_registered);
+        if let Some(status) = receiver
+            && consumer.topics.is_empty()
+        {
+            consumer.topics.clone_from(&status.topics);
+        }
+
         let topics = &consumer.topics;
         let (starts, committed, ends) =
             tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
         let next = starts.zip(&committed.offsets, i64::max);
         let lags = ends.zip(&next, |end, next| (end - next).max(0));
         let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
-        let is_known =
-            lag == 0 && !topics.is_empty() || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
+        // A receiver's group always has the consumer's name, so its lag is known before its first commit.
+        let is_known = receiver.is_some()
+            || lag == 0 && !topics.is_empty()
+            || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
         consumer.lag = is_known.then_some(lag);
         consumer.members = group.members(&consumer.name).await?;
         consumer.lag_by_topic.clear();
@@ -103,6 +129,9 @@ impl Watched {
                 consumer.is_stopped = known.has_record;
             }
         }
+
+        // A pause has its own warning and alert.
+        consumer.is_stopped &= !receiver.is_some_and(|status| status.is_paused);
         Ok(())
     }
 }

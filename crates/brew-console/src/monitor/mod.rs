@@ -137,6 +137,11 @@ impl Monitor {
                 for consumer in consumers.all.iter().filter(|consumer| consumer.missing > 0) {
                     add("/", format!("{}: events missing from its inbox", consumer.name));
                 }
+                for consumer in &consumers.all {
+                    for warning in consumer.warnings() {
+                        add("/failures", format!("{}: {warning}", consumer.name));
+                    }
+                }
                 for name in consumers.newcomers.keys() {
                     add("/", format!("{name}: new dead letters"));
                 }

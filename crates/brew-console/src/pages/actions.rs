@@ -14,8 +14,8 @@ use crate::{
     state::App,
 };
 
-/// The fields `action` and `reason`, and one field for each selected event. That field's name is `row` or
-/// `dead-letter`, and its value is `ID SOURCE`.
+/// The fields `action` and `reason`, and one field for each selected event. That field's name is `row`,
+/// `waiting-event` or `dead-letter`, and its value is `ID SOURCE`.
 type Selection = Form<Vec<(String, String)>>;
 
 #[derive(Template)]
@@ -28,6 +28,16 @@ struct Confirmation {
 }
 
 impl Confirmation {
+    /// Actions on waiting events have the names that `brewctl inbox` uses.
+    fn label(&self) -> &'static str {
+        let are_waiting = self.request.targets.iter().all(|target| target.kind == Kind::WaitingEvent);
+        match self.request.action {
+            Action::Redrive if are_waiting => "retry",
+            Action::Discard if are_waiting => "skip",
+            action => verb(&action),
+        }
+    }
+
     fn lists(&self) -> [&[Outcome]; 2] {
         [&self.changed, &self.skipped]
     }
@@ -40,7 +50,9 @@ fn parse(Form(fields): Selection, dry_run: bool) -> Result<ActionRequest> {
         .find(|action| verb(action) == field("action"));
     let action = action.ok_or_else(|| Problem::invalid("action: must be redrive, discard or republish"))?;
     let target = |(name, value): &(String, String)| {
-        let kind = [Kind::Row, Kind::DeadLetter].into_iter().find(|kind| field_name(kind) == name)?;
+        let kind = [Kind::Row, Kind::WaitingEvent, Kind::DeadLetter]
+            .into_iter()
+            .find(|kind| field_name(kind) == name)?;
         let (id, source) = value.split_once(' ').unwrap_or((value, ""));
         Some(Target::new(kind, source, id))
     };
@@ -61,8 +73,12 @@ fn verb(action: &Action) -> &'static str {
     }
 }
 
-fn field_name(kind: &Kind) -> &'static str {
-    if *kind == Kind::Row { "row" } else { "dead-letter" }
+pub(super) fn field_name(kind: &Kind) -> &'static str {
+    match kind {
+        Kind::Row => "row",
+        Kind::WaitingEvent => "waiting-event",
+        _ => "dead-letter",
+    }
 }
 
 pub(crate) async fn confirm(console: App, visitor: Extension<Visitor>, selection: Selection) -> Rendered {
@@ -83,7 +99,11 @@ pub(crate) async fn on_selection(
 
 fn show_result(action: Action, outcomes: &[Outcome]) -> Redirect {
     let count = outcomes.iter().filter(|outcome| outcome.changed).count();
+    let are_waiting =
+        !outcomes.is_empty() && outcomes.iter().all(|one| one.target.kind == Kind::WaitingEvent);
     Redirect::to(&match action {
+        Action::Redrive if are_waiting => format!("/failures?retried={count}"),
+        Action::Discard if are_waiting => format!("/failures?skipped={count}"),
         Action::Republish => "/audit".to_owned(),
         Action::Discard => format!("/failures?discarded={count}"),
         _ => format!("/failures?redriven={count}"),

@@ -1,5 +1,7 @@
-//! The Failures page, which shows parked rows and dead letters, grouped by cause. A parked row is an outbox row that
-//! cannot be published until an operator intervenes.
+//! The Failures page, which shows parked rows, waiting events and dead letters, grouped by cause. A parked row is an
+//! outbox row that cannot be published until an operator intervenes.
+
+use std::{collections::HashSet, sync::Arc};
 
 use askama::Template;
 use axum::{extract::Query, response::Response};
@@ -7,14 +9,15 @@ use operations::{
     Pool,
     actions::Kind,
     failures::{Cause, Failure},
+    internal::ConsumerStatus,
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{Frame, Rendered, clock, encoded, grouped, html, polled};
+use super::{Frame, Rendered, actions::field_name, clock, encoded, grouped, html, polled};
 use crate::{
     actions::{Failures, list_failures},
-    monitor::FailureList,
+    monitor::{Consumers, FailureList},
     problem::Result,
     state::App,
 };
@@ -37,13 +40,14 @@ struct Page {
 #[template(path = "failures_live.html")]
 struct Lists {
     found: Failures,
+    consumers: Arc<Consumers>,
     can_select: bool,
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Only {
-    /// Lists only this outbox or dead letter topic. Without it, at most 20 outboxes are listed.
+    /// Lists only this outbox, inbox or dead letter topic. Without it, at most 20 outboxes are listed.
     #[serde(default)]
     pub(crate) source: String,
 }
@@ -53,19 +57,56 @@ pub(crate) struct Only {
 pub(crate) struct Done {
     redriven: Option<usize>,
     discarded: Option<usize>,
+    retried: Option<usize>,
+    skipped: Option<usize>,
 }
 
 impl Lists {
     async fn read(console: &App, pool: &mut Pool, only: &str) -> Result<Self> {
+        let mut found = list_failures(console, pool, only).await?;
+        hide_duplicate_dead_letters(&mut found);
         Ok(Self {
-            found: list_failures(console, pool, only).await?,
+            found,
+            consumers: console.monitor.consumers.latest().unwrap_or_default(),
             can_select: !console.options.access.read_only,
         })
     }
 
-    fn sections(&self) -> [(&'static str, &[FailureList]); 2] {
-        [("Parked or retrying rows", &self.found.rows), ("Dead letters", &self.found.dead_letters)]
+    fn sections(&self) -> Vec<(&'static str, &[FailureList])> {
+        let mut sections = vec![("Parked or retrying rows", self.found.rows.as_slice())];
+        if self.found.waiting_events.is_empty() {
+            sections.push(("Dead letters", self.found.dead_letters.as_slice()));
+        } else {
+            sections.push(("Waiting events", self.found.waiting_events.as_slice()));
+            sections.push(("Other dead letters", self.found.dead_letters.as_slice()));
+        }
+        sections
     }
+
+    fn has_controls(&self) -> bool {
+        self.consumers.all.iter().flat_map(|consumer| consumer.statuses.values()).any(is_controllable)
+    }
+}
+
+fn is_controllable(status: &ConsumerStatus) -> bool {
+    status.is_registered || !status.gaps.is_empty()
+}
+
+/// A parked event also has a dead letter. The page shows it once, as the waiting event.
+fn hide_duplicate_dead_letters(found: &mut Failures) {
+    for list in &mut found.dead_letters {
+        let waiting = found.waiting_events.iter().flat_map(|events| &events.failures);
+        let shown: HashSet<&String> = waiting
+            .filter_map(|event| event.dead_letter.as_ref())
+            .filter(|letter| letter.source == list.source)
+            .map(|letter| &letter.id)
+            .collect();
+
+        let listed = list.failures.len();
+        list.failures.retain(|letter| !shown.contains(&letter.target.id));
+        list.total -= listed - list.failures.len();
+    }
+    found.dead_letters.retain(|list| list.total > 0);
 }
 
 /// Groups the failures of `list` by their cause and topic, and keeps their order. A blocked dead letter joins the group
@@ -87,6 +128,10 @@ fn by_cause(list: &FailureList) -> Vec<Vec<&Failure>> {
 
 fn is_row(failure: &Failure) -> bool {
     failure.target.kind == Kind::Row
+}
+
+fn is_waiting(failure: &Failure) -> bool {
+    failure.target.kind == Kind::WaitingEvent
 }
 
 pub(crate) async fn page(console: App, Query(done): Query<Done>, Query(only): Query<Only>) -> Rendered {

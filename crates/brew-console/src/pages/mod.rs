@@ -4,6 +4,7 @@ pub(crate) mod actions;
 pub(crate) mod audit;
 pub(crate) mod browse;
 mod chart;
+pub(crate) mod control;
 pub(crate) mod failures;
 pub(crate) mod find;
 pub(crate) mod health;

@@ -1,0 +1,73 @@
+"""Tests how the console shows and controls consumers."""
+
+import json
+from typing import Any
+
+from harness.application import Application
+from harness.installation import admin_page, until
+from harness.processes import Process
+
+
+def await_text(console: Process, path: str, text: str) -> None:
+    until(f"{text} in {path}", lambda: text in admin_page(console, path))
+
+
+def failures(console: Process) -> Any:
+    return json.loads(admin_page(console, "/api/v1/failures").removeprefix("200 "))
+
+
+def test_waiting_events_are_shown_once_and_can_be_retried_or_skipped(app: Application) -> None:
+    answers = {b"a1": 422, b"b1": 500}
+    app.serve(lambda request: answers.get(request.body) or app.apply(request))
+    app.send("a1", "b1", "a2", "b2")
+    app.start_receiver()
+    until("the waiting events", lambda: app.sql("select count(failure) from inbox_waiting") == 2)
+    console = app.start_console()
+    await_text(console, "/", "1 parked, 1 retrying, 2 queued")
+    until("the dead letter", lambda: failures(console)["dead_letters"])
+
+    events = {event["aggregate_id"]: event for event in failures(console)["waiting_events"][0]["failures"]}
+    assert "500" in events["b"]["reason"]
+    assert events["a"]["attempts"] == sum(request.body == b"a1" for request in app.requests)
+    page = admin_page(console, "/failures")
+    assert f"{app.name}: parked events" in page and f"{app.name}: retrying events" in page
+    assert page.count('name="waiting-event"') == 2 and 'name="dead-letter"' not in page
+    assert f'waiting_events{{group="{app.name}",state="parked"}} 1' in admin_page(console, "/metrics")
+
+    del answers[b"a1"]
+    for key, action, label in [("a", "redrive", "Retry"), ("b", "discard", "Skip")]:
+        form = f"action={action}&waiting-event={events[key]['target']['id']}+{app.name}&reason=test"
+        assert f"{label} 1 event?" in admin_page(console, "/actions/confirm", form)
+        assert admin_page(console, "/actions", form).startswith("200")
+    app.await_applied(3)
+    assert sorted(app.applied()) == ["a1", "a2", "b2"]
+
+
+def test_stopped_receiver_is_shown_and_controlled_after_confirmation(app: Application) -> None:
+    app.sql(f"insert into inbox_consumers (consumer, topics) values ('{app.name}', '{{{app.name}}}')")
+    app.send("a1")
+    console = app.start_console()
+    await_text(console, "/", f"{app.name}: not consuming")
+
+    def control(action: str) -> str:
+        form = f"source={app.name}&consumer={app.name}&action={action}"
+        decisions = app.sql("select count(*) from inbox_decisions")
+        assert f'value="{action}"' in admin_page(console, "/failures")
+        assert "Nothing has changed yet" in admin_page(console, "/failures/consumer", form)
+        assert admin_page(console, "/failures/consumer", f"{form}&reason=+").startswith("400")
+        assert app.sql("select count(*) from inbox_decisions") == decisions
+
+        page = admin_page(console, "/failures/consumer", f"{form}&reason=testing-{action}")
+        assert f"testing-{action}" in admin_page(console, "/audit")
+        return page
+
+    assert f"{app.name}: paused" in control("pause")
+    assert f'brew_consumer_paused{{group="{app.name}"}} 1' in admin_page(console, "/metrics")
+    assert f"{app.name}: paused" not in control("resume")
+
+    app.sql(f"""insert into inbox_offsets (consumer, consumer_group, topic, partition, next_offset, gap)
+                values ('{app.name}', '{app.name}', '{app.name}', 0, 0, 'records expired')""")
+    await_text(console, "/metrics", f'brew_consumer_gaps{{group="{app.name}"}} 1')
+    assert f"{app.name}: gap" in admin_page(console, "/")
+    assert f"{app.name}: gap" not in control("accept-gap")
+    assert 'value="retire"' not in control("retire")
