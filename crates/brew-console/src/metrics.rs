@@ -33,8 +33,8 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
         }
         gauges[metric.name].get_metric_with_label_values(labels).map(|series| series.set(value))
     };
-    for (name, count) in &consumers.newcomers {
-        set(catalogue::GROUP_DEAD_LETTERS, &[name.as_str()], *count as f64)?;
+    for (name, newcomer) in &consumers.newcomers {
+        set(catalogue::GROUP_DEAD_LETTERS, &[name.as_str()], newcomer.count as f64)?;
     }
     for consumer in &consumers.all {
         let name = consumer.name.as_str();

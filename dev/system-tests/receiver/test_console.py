@@ -71,3 +71,24 @@ def test_stopped_receiver_is_shown_and_controlled_after_confirmation(app: Applic
     assert f"{app.name}: gap" in admin_page(console, "/")
     assert f"{app.name}: gap" not in control("accept-gap")
     assert 'value="retire"' not in control("retire")
+
+
+def test_dead_letter_of_a_consumer_with_an_empty_inbox_and_no_outbox_is_shown(app: Application) -> None:
+    app.run(f"brewctl topics --topic {app.name} --consumer {app.name}")
+    app.sql("drop table outbox, outbox_shard cascade; drop function outbox_set_source")
+    app.producer.produce(
+        f"{app.name}.{app.name}.dlq",
+        b"a1",
+        b"a",
+        headers=[
+            ("dead-letter-reason", "no such customer"),
+            ("dead-letter-at", "2026-01-01T00:00:00Z"),
+            ("dead-letter-origin", f"{app.name}/0/0"),
+            ("dead-letter-consumer", app.name),
+        ],
+    )
+    app.producer.flush()
+
+    console = app.start_console()
+    await_text(console, "/failures", f"Key <b>a</b> of {app.name}: no such customer")
+    assert f"{app.name}: new dead letters" in admin_page(console, "/")

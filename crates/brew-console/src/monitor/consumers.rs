@@ -8,17 +8,18 @@ use std::{
 };
 
 use futures::future::join_all;
-use messaging::{Group, KafkaOptions, admin};
+use messaging::admin;
 use operations::{
-    Databases, Pool,
+    Database, Databases, Pool,
     dead_letters::{Discovery, consumed_topics, discover, topics},
-    internal::{consumer_statuses, owner},
+    internal::consumer_statuses,
 };
 use url::Url;
 
 use super::{
     FailureList, Outbox, dead_letters,
-    group::{Consumer, Watched, unix_ms_ago},
+    group::{Consumer, Watched},
+    newcomers::{self, Newcomer},
     scrape::{events, scrape},
 };
 use crate::{
@@ -32,9 +33,8 @@ const DISCOVERY_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Durat
 const DISCOVERY_PAUSE_FACTOR: u32 = 100;
 /// Each database adds this much to the timeout, because its inbox is searched for consumers.
 const TIMEOUT_PER_DATABASE: Duration = Duration::from_millis(200);
-/// The dead letters of a consumer without a known inbox are reported for this long. Only its inbox shows whether they
-/// are resolved.
-const NEW_FOR: Duration = Duration::from_secs(3600);
+/// A search that times out continues in the next sample.
+const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -42,15 +42,15 @@ pub(crate) struct Consumers {
     pub(crate) all: Vec<Consumer>,
     /// One list for each dead letter topic that could be read.
     pub(crate) dead_letters: Vec<Arc<FailureList>>,
-    /// The number of new dead letters of each consumer that has no known inbox, and reads a topic of the outboxes.
-    pub(crate) newcomers: BTreeMap<String, usize>,
+    /// The consumers that have new dead letters and no known inbox, by name.
+    pub(crate) newcomers: BTreeMap<String, Newcomer>,
     pub(crate) problems: Vec<Problem>,
 }
 
 #[derive(Default)]
 pub(super) struct Reader {
     consumers: BTreeMap<String, Watched>,
-    newcomers: BTreeMap<String, usize>,
+    newcomers: newcomers::Reader,
     next_discovery: Option<Instant>,
     pool: Pool,
     dead_letters: dead_letters::Reader,
@@ -72,7 +72,9 @@ impl Reader {
         )
         .await
         {
-            Ok(problems) => Consumers { problems, newcomers: self.newcomers.clone(), ..Consumers::default() },
+            Ok(problems) => {
+                Consumers { problems, newcomers: self.newcomers.by_consumer(), ..Consumers::default() }
+            }
             Err(problem) => {
                 self.consumers.values_mut().for_each(|watched| watched.consumer.lag_history.record(None));
                 return Consumers { problems: vec![problem], ..Consumers::default() };
@@ -174,7 +176,14 @@ impl Reader {
         let mut unowned = topics(kafka).await?;
         let Discovery { subscriptions, inboxes, errors, .. } = discover(databases, &unowned).await;
         unowned.retain(|topic| subscriptions.iter().all(|one| one.dead_letter_topic() != *topic));
-        self.newcomers = newcomers(kafka, unowned, outboxes).await?;
+        // Nothing shows which topics the consumer of an empty inbox reads, so any dead letter can be its own.
+        let has_empty_inbox = errors.is_empty() && self.has_empty_inbox(databases, outboxes, &inboxes).await;
+        let published = outboxes.iter().flat_map(|outbox| &outbox.backlog).flat_map(|one| &one.topics);
+        let subscribed = subscriptions.iter().map(|one| &one.topic);
+        let known_topics: BTreeSet<String> = published.chain(subscribed).cloned().collect();
+        let search = self.newcomers.read(kafka, unowned, (!has_empty_inbox).then_some(&known_topics));
+        let searched = panel_within(NEWCOMERS_TIMEOUT, "the dead letters of new consumers", search).await;
+
         let names: BTreeSet<&String> = subscriptions
             .iter()
             .map(|one| &one.consumer)
@@ -209,32 +218,28 @@ impl Reader {
         Ok(errors
             .into_iter()
             .map(|error| Problem::unreadable("the list of consumers", error.into()))
+            .chain(searched.err())
             .collect())
     }
-}
 
-/// A consumer that has dead-lettered all its events so far has no row in any inbox.
-async fn newcomers(
-    kafka: &KafkaOptions,
-    mut unowned: Vec<String>,
-    outboxes: &[Outbox],
-) -> Result<BTreeMap<String, usize>> {
-    let published: BTreeSet<_> =
-        outboxes.iter().flat_map(|outbox| &outbox.backlog).flat_map(|one| &one.topics).collect();
-    unowned.retain(|name| published.iter().any(|topic| name.starts_with(*topic)));
-    let mut found = BTreeMap::new();
-    for name in &unowned {
-        let client = Group::new(kafka, "brew-reader")?;
-        let topics = std::slice::from_ref(name);
-        let first_new = client.at_time(topics, unix_ms_ago(NEW_FOR)).await?;
-        let new = client.ends(topics).await?.zip(&first_new, |end, first| (end - first).max(0));
-        let count: i64 = new.iter().map(|(_, _, count)| count).sum();
-        if count > 0
-            && let Some(consumer) = owner(kafka, name).await?
-            && published.iter().any(|topic| ::events::topic::dead_letter(topic, &consumer) == *name)
-        {
-            *found.entry(consumer).or_default() += count as usize;
-        }
+    /// Whether a database has an inbox without consumers, and no outbox.
+    async fn has_empty_inbox(
+        &mut self,
+        databases: &Databases,
+        outboxes: &[Outbox],
+        inboxes: &[(Database, String)],
+    ) -> bool {
+        let Databases::Own(all) = databases else { return false };
+        let unused = all.iter().find(|database| {
+            outboxes.iter().all(|outbox| outbox.name != database.name)
+                && inboxes.iter().all(|(inbox, _)| inbox.name != database.name)
+        });
+        let Some(database) = unused else { return false };
+
+        // The database can also have an outbox that is not sampled yet. That sample reports any error.
+        let Ok(client) = self.pool.take(database).await else { return false };
+        let Ok(is_inbox_only) = outbox::is_inbox_only(&client).await else { return false };
+        self.pool.give_back(database, client);
+        is_inbox_only
     }
-    Ok(found)
 }

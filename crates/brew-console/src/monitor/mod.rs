@@ -7,6 +7,7 @@ mod dead_letters;
 mod group;
 mod history;
 mod losses;
+mod newcomers;
 mod outboxes;
 mod sampled;
 mod scrape;
