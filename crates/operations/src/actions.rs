@@ -1,4 +1,4 @@
-//! Redrives, discards or republishes a selection of outbox rows and dead letters.
+//! Redrives, discards or republishes a selection of outbox rows, waiting events and dead letters.
 //!
 //! A dry run returns the same [`Outcome`]s as the real action, so it serves as the confirmation. Each change is
 //! recorded in the audit trail of the database that it affects.
@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use crate::{
     Database, Databases, Error, Result, compaction,
+    consumers::decide::{self, WaitingSelection, decide_waiting},
     dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, envelope, index::batches, position},
     failures,
 };
@@ -44,6 +45,8 @@ pub enum Kind {
     Row,
     /// In a dead letter topic.
     DeadLetter,
+    /// In a receiver's database. The source is that database's name, and the id is the waiting event's.
+    WaitingEvent,
 }
 
 /// One outbox row or dead letter.
@@ -81,6 +84,7 @@ pub struct Outcome {
 enum Source {
     Outbox(Database, BTreeSet<i64>),
     Topic(Subscription, BTreeSet<String>),
+    Inbox(Database, Vec<i64>),
 }
 
 /// Applies `action` to each of `targets`. With `dry_run`, nothing is changed.
@@ -116,6 +120,10 @@ pub async fn perform(
             }
             (Source::Outbox(database, ids), _) => {
                 decide_rows(&database, ids, action, decider, dry_run).await?
+            }
+            (Source::Inbox(database, ids), _) => {
+                let selection = WaitingSelection { ids: Some(&ids), ..WaitingSelection::default() };
+                decide_waiting(&database, selection, action, decider, dry_run).await?
             }
             (Source::Topic(subscription, positions), _) => {
                 let queue = Queue::open(&subscription, kafka).await?;
@@ -196,6 +204,14 @@ async fn resolve(
             let ids = ids.ok_or_else(|| invalid("id: must be an outbox id"))?;
             Ok(Source::Outbox(databases.select(Some(source), "source")?, ids))
         }
+        Kind::WaitingEvent if action == Action::Republish => {
+            Err(invalid("action: a waiting event cannot be republished"))
+        }
+        Kind::WaitingEvent => {
+            let ids: Option<Vec<i64>> = ids.iter().map(|id| id.parse().ok()).collect();
+            let ids = ids.ok_or_else(|| invalid("id: must be the id of a waiting event"))?;
+            Ok(Source::Inbox(databases.select(Some(source), "source")?, ids))
+        }
         Kind::DeadLetter => {
             let mut owners = subscriptions.iter().filter(|one| one.dead_letter_topic() == source);
             match (owners.next(), owners.next()) {
@@ -211,7 +227,7 @@ async fn resolve(
 }
 
 /// Builds a target's outcome. `effect` is `Ok` with the consequence, or `Err` with the reason why nothing changes.
-fn outcome(target: Target, effect: Result<String, &str>) -> Outcome {
+pub(crate) fn outcome(target: Target, effect: Result<String, &str>) -> Outcome {
     Outcome { target, changed: effect.is_ok(), effect: effect.unwrap_or_else(str::to_owned) }
 }
 
@@ -333,10 +349,11 @@ fn effect_on(letter: &DeadLetter, action: Action, queue: &Queue, remaining: &BTr
                 "This copy of an event of {key} is dropped. Another dead letter still holds the same event."
             )
         }
+        Action::Discard if queue.is_receiver => decide::effect(consumer, &key, action),
         Action::Discard => format!("{consumer} never applies this event of {key}."),
         _ if queue.waiting.contains_key(&key) && queue.has_unread_before(letter) => format!(
-            "The event of {key} is sent back to {topic}, but fails again. \
-             An earlier dead letter of {key} is not selected."
+            "The event of {key} is sent back to {topic}, but {}. An earlier dead letter of {key} is not selected.",
+            if queue.is_receiver { "waits" } else { "fails again" }
         ),
         _ => format!("The event of {key} is sent back to {topic}, and {consumer} tries it again."),
     }

@@ -1,4 +1,4 @@
-//! Reads the audit trail of operators' actions on outboxes, dead letters, orders and stock.
+//! Reads the audit trail of operators' actions on outboxes, consumers, dead letters, orders and stock.
 
 use serde::Serialize;
 use tokio_postgres::{error::SqlState, types::Type};
@@ -13,6 +13,10 @@ const INBOX: &str = "
     select at, action, by_whom, why, 'dead letter of ' || origin as subject
       from dead_letter_decisions order by id desc limit $1";
 
+const CONSUMERS: &str = "
+    select at, action, by_whom, why, concat_ws(', ', 'consumer ' || consumer, nullif(subject, '')) as subject
+      from inbox_decisions order by id desc limit $1";
+
 const API: &str =
     "select at, action, by_whom, '' as why, subject from operator_actions order by id desc limit $1";
 
@@ -25,7 +29,7 @@ pub struct Entry {
     pub database: String,
     /// The kind of action, for example `redrive`.
     pub action: String,
-    /// The outbox row, dead letter, order or stock item that the action applied to. Empty if there was none.
+    /// The outbox row, consumer, dead letter, order or stock item that the action applied to, if any.
     pub subject: String,
     /// The name of the operator who took the action.
     pub by: String,
@@ -41,9 +45,13 @@ pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
 /// Does the same as [`entries`], on a connection from `pool`.
 pub async fn pooled_entries(pool: &mut Pool, database: &Database, limit: u16) -> Result<Vec<Entry>> {
     let (client, mut entries) = (pool.take(database).await?, Vec::new());
-    for sql in [OUTBOX, INBOX, API] {
+    for sql in [OUTBOX, INBOX, CONSUMERS, API] {
         let rows = match client.query_typed(sql, &[(&i64::from(limit), Type::INT8)]).await {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => continue,
+            // A role with the grants that version 1.2.0 documented can still read the other tables.
+            Err(error) if sql == CONSUMERS && error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                continue;
+            }
             rows => rows?,
         };
         for row in rows {

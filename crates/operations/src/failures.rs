@@ -1,4 +1,4 @@
-//! Describes failed outbox rows and dead letters in one form, each with a typed cause.
+//! Describes failed outbox rows, waiting events and dead letters in one form, each with a typed cause.
 
 use std::{
     collections::BTreeMap,
@@ -8,15 +8,19 @@ use std::{
 use events::{
     header,
     internal::{KafkaError, SendFailure},
+    topic,
 };
+use inbox::internal::Session;
 use messaging::{DeadLetter, KafkaOptions, internal::topic_settings};
 use serde::Serialize;
+use tokio_postgres::{Row, types::Type};
 use utoipa::ToSchema;
 
 use crate::{
     Database, Pool, Result,
     actions::{Kind, Target},
     connection::begin_search,
+    consumers::has_receiver_tables,
     dead_letters::{Queue, is_blocked_reason, position},
     timestamp,
 };
@@ -53,6 +57,10 @@ pub struct Failure {
     pub preview: Option<String>,
     /// For a row that is too large, the limit and its setting.
     pub limit: Option<String>,
+    /// For a waiting event, its unresolved dead letter.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub dead_letter: Option<Target>,
 }
 
 /// The kind of a failure.
@@ -73,6 +81,10 @@ pub enum Cause {
     RejectedByConsumer,
     Blocked,
     Other,
+    HandlerFailing,
+    HandlerUnavailable,
+    NoProof,
+    DeadLetterUnwritten,
 }
 
 impl Cause {
@@ -91,6 +103,10 @@ impl Cause {
             Self::RejectedByConsumer => "The consumer rejected the event",
             Self::Blocked => "An earlier dead letter blocks the aggregate",
             Self::Other => "The publisher cannot send the row",
+            Self::HandlerFailing => "The handler fails on the event",
+            Self::HandlerUnavailable => "The handler is unavailable or overloaded",
+            Self::NoProof => "The handler answered 2xx without storing the event's id",
+            Self::DeadLetterUnwritten => "The dead letter cannot be written",
         }
     }
 
@@ -105,6 +121,18 @@ impl Cause {
             SendFailure::Record(_) => Self::RefusedByBroker,
             SendFailure::Partition(_) => Self::PartitionUnavailable,
             SendFailure::UnmappedByConnector | SendFailure::Client(_) => Self::Other,
+        }
+    }
+
+    /// `failure` is the column of that name in `inbox_waiting`.
+    fn of_waiting_event(failure: &str, has_id: bool) -> Self {
+        match failure {
+            "dead_letter" => Self::DeadLetterUnwritten,
+            _ if !has_id => Self::UnreadableRecord,
+            "rejected" => Self::RejectedByConsumer,
+            "unavailable" => Self::HandlerUnavailable,
+            "no_proof" => Self::NoProof,
+            _ => Self::HandlerFailing,
         }
     }
 
@@ -142,9 +170,68 @@ pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Re
         attempts: usize::try_from(row.attempts).unwrap_or_default(),
         blocks: row.behind,
         preview: None,
+        dead_letter: None,
         limit: None,
     };
     Ok(rows.into_iter().map(failure).collect())
+}
+
+/// Lists up to `limit` of a receiver's parked and retrying events, oldest first.
+#[doc(hidden)]
+pub async fn waiting_failures(
+    pool: &mut Pool,
+    database: &Database,
+    consumer: &str,
+    limit: usize,
+) -> Result<Vec<Failure>> {
+    let mut client = pool.take(database).await?;
+    let mut rows = Vec::new();
+
+    if has_receiver_tables(&client).await? {
+        let tx = begin_search(&mut client).await?;
+        rows = Session::new(tx.client(), consumer)
+            .query(
+                include_str!("consumers/failed_events.sql"),
+                &[
+                    (&(limit as i64), Type::INT8),
+                    (&header::EVENT_TYPE.as_bytes(), Type::BYTEA),
+                    (&header::CLOUDEVENTS_TYPE.as_bytes(), Type::BYTEA),
+                ],
+            )
+            .await?;
+        tx.commit().await?;
+    }
+
+    pool.give_back(database, client);
+    rows.iter().map(|row| waiting_failure(row, database, consumer)).collect()
+}
+
+fn waiting_failure(row: &Row, database: &Database, consumer: &str) -> Result<Failure> {
+    let topic: String = row.try_get("topic")?;
+    let partition: Option<i32> = row.try_get("dead_letter_partition")?;
+    let offset: Option<i64> = row.try_get("dead_letter_offset")?;
+    let dead_letter = partition.zip(offset).map(|(partition, offset)| {
+        Target::new(Kind::DeadLetter, &topic::dead_letter(&topic, consumer), format!("{partition}:{offset}"))
+    });
+
+    Ok(Failure {
+        target: Target::new(Kind::WaitingEvent, &database.name, row.try_get::<_, i64>("id")?),
+        state: if row.try_get("is_parked")? { "parked" } else { "retrying" },
+        aggregate_id: row.try_get("aggregate_id")?,
+        event_type: shortened(&String::from_utf8_lossy(row.try_get::<_, &[u8]>("event_type")?)),
+        topic,
+        cause: Cause::of_waiting_event(row.try_get::<_, &str>("failure")?, row.try_get("has_id")?),
+        reason: row.try_get("last_error")?,
+        failed_at: timestamp::format(row.try_get("stored_at")?),
+        attempts: row.try_get::<_, i32>("attempts")? as usize,
+        blocks: row.try_get("blocks")?,
+        preview: Some(preview(
+            row.try_get::<_, &[u8]>("value_start")?,
+            row.try_get::<_, i32>("value_bytes")? as usize,
+        )),
+        limit: None,
+        dead_letter,
+    })
 }
 
 /// Fills in [`Failure::limit`].
@@ -185,16 +272,26 @@ pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
         attempts: queue.attempts(letter),
         blocks: 0,
         limit: None,
-        preview: Some(
-            match (letter.received.payload.as_slice(), std::str::from_utf8(&letter.received.payload)) {
-                ([], _) => "Tombstone or empty value".to_owned(),
-                (_, Ok(text)) if !text.contains(|c: char| c.is_control() && !c.is_whitespace()) => {
-                    shortened(text)
-                }
-                (bytes, _) => format!("Binary value of {} bytes", bytes.len()),
-            },
-        ),
+        preview: Some(preview(&letter.received.payload, letter.received.payload.len())),
+        dead_letter: None,
     })
+}
+
+/// Describes a value that has the size `bytes`, and begins with `start`.
+fn preview(start: &[u8], bytes: usize) -> String {
+    let text = match std::str::from_utf8(start) {
+        // `start` can end inside a character.
+        Err(error) if start.len() < bytes && error.error_len().is_none() => {
+            std::str::from_utf8(&start[..error.valid_up_to()])
+        }
+        text => text,
+    };
+
+    match text {
+        Ok("") => "Tombstone or empty value".to_owned(),
+        Ok(text) if !text.contains(|c: char| c.is_control() && !c.is_whitespace()) => shortened(text),
+        _ => format!("Binary value of {bytes} bytes"),
+    }
 }
 
 /// A dead letter's key, for display.

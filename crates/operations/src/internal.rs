@@ -1,12 +1,24 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
-pub use inbox::internal::INCARNATION;
+pub use inbox::internal::{ConsumerStatus, INCARNATION};
 
 pub use crate::{
     compaction::{objection, reroute_objection},
+    consumers::{
+        consumer_statuses,
+        control::{Control, control_consumer, control_in_database},
+        decide::{WaitingSelection, decide_held_keys, decide_waiting},
+        export::export_waiting,
+        open_migrated,
+    },
     dead_letters::{
         index::{Entry, batches},
         owner,
+        ownership::refuse_foreign_inbox,
     },
-    verify::inbox::{Comparison, ID_HEADERS, compare_inbox},
+    failures::waiting_failures,
+    verify::{
+        gaps::find_gaps,
+        inbox::{Comparison, ID_HEADERS, compare_inbox},
+    },
 };

@@ -8,6 +8,7 @@ pub mod audit;
 mod compaction;
 mod compat;
 mod connection;
+mod consumers;
 pub mod dead_letters;
 mod error;
 pub mod failures;

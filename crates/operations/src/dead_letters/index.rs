@@ -1,13 +1,20 @@
 //! Finds the unresolved dead letters of a topic. Only a small [`Entry`] for each stays in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use events::{EventId, Place};
+use inbox::{
+    internal::{ID_IN_REASON, Session},
+    is_blocked_reason,
+};
 use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, admin, internal::Verbatim};
-use tokio_postgres::{Client, types::Type};
+use tokio_postgres::{Client, Row, types::Type};
 
 use super::{REDRIVE_BATCH, Subscription, TIMEOUT, envelope};
-use crate::{Result, error::Context, spool::hash};
+use crate::{Result, error::Context, spool::hash, timestamp, verify::inbox::NumberedIds};
 
 const BATCH_BYTES: usize = 8 << 20;
 
@@ -17,6 +24,25 @@ const DECIDED: &str = "
                    from unnest($2, $3, $4) with ordinality as letter (partition, record_offset, origin, number)
                    join dead_letter_decisions using (partition, record_offset, origin)
                   where topic = $1)";
+
+const HOLDS: &str =
+    "select partition, record_offset from dead_letter_waits where (consumer, topic) = ($1, $2)";
+
+/// Where a record was first published in the event topic.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+}
+
+pub(super) fn positions(holds: &[Row]) -> Result<BTreeSet<Position>> {
+    holds
+        .iter()
+        .map(|row| {
+            Ok(Position { partition: row.try_get("partition")?, offset: row.try_get("record_offset")? })
+        })
+        .collect()
+}
 
 /// What all dead letters of one record have in common. The derived order is the order for a redrive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +65,9 @@ pub struct Entry {
     origin_offset: i64,
     bytes: u32,
     pub(super) attempts: u32,
+    written_at: SystemTime,
+    /// Whether the record only waits behind an earlier dead letter.
+    pub(super) is_blocked: bool,
 }
 
 impl Entry {
@@ -57,6 +86,24 @@ impl Entry {
             origin_offset: origin.offset,
             bytes: bytes as u32,
             attempts: 1,
+            written_at: timestamp::parse(&letter.at).unwrap_or(UNIX_EPOCH),
+            is_blocked: is_blocked_reason(&letter.reason),
+        }
+    }
+
+    pub(super) fn first_position(&self) -> Position {
+        Position { partition: self.identity.partition, offset: self.identity.offset }
+    }
+
+    /// Whether this dead letter is newer than `next`, which has the same record and was read later.
+    ///
+    /// The dead letters of a record without a key can be in different partitions, and arrive out of order. A retry of
+    /// a waiting event does not change the origin, so then only the times show the order.
+    fn is_newer_than(&self, next: &Self) -> bool {
+        if self.origin_offset == next.origin_offset {
+            self.partition != next.partition && self.written_at > next.written_at
+        } else {
+            self.origin_offset > next.origin_offset
         }
     }
 
@@ -72,11 +119,15 @@ impl Entry {
 }
 
 /// Divides `entries` into batches whose dead letters fit into memory.
-pub fn batches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+pub fn batches(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+    batches_by(entries, |entry| entry.bytes as usize)
+}
+
+pub(crate) fn batches_by<T>(mut entries: &[T], size: fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fitting = entries.iter().take(REDRIVE_BATCH).take_while(|entry| {
-            bytes += entry.bytes as usize;
+            bytes += size(entry);
             bytes <= BATCH_BYTES
         });
         let count = fitting.count().max(1);
@@ -95,6 +146,9 @@ pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<Ran
 /// Returns the unresolved dead letters of `subscription`, in the order of their original records.
 ///
 /// Only a record's latest dead letter counts. An earlier one is a duplicate, or its redrive has failed again.
+///
+/// A receiver's event can commit late, and a blocked event can follow its predecessor without a redrive. Such a dead
+/// letter is resolved once its event is in the inbox, and it no longer holds its key.
 pub(super) async fn read(
     client: &Client,
     kafka: &KafkaOptions,
@@ -103,8 +157,12 @@ pub(super) async fn read(
     let topic = subscription.dead_letter_topic();
     let mut unresolved = BTreeMap::<Identity, Entry>::new();
     let mut reader = whole_topic(kafka, &topic).await?;
+    let session = Session::new(client, &subscription.consumer);
+    let holds = positions(&session.query(HOLDS, &[(&subscription.topic, Type::TEXT)]).await?)?;
+
     while let Some(records) = reader.next_verbatim().await? {
-        let Parsed { entries, origins } = parse(records, subscription);
+        let Parsed { entries, origins, healing } = parse(records, subscription);
+        let applied = healing.in_inbox(session).await?;
         let partitions: Vec<i32> = entries.iter().map(|entry| entry.partition).collect();
         let offsets: Vec<i64> = entries.iter().map(|entry| entry.offset).collect();
         let decided = client
@@ -120,14 +178,12 @@ pub(super) async fn read(
             .await;
         let decided: Vec<i64> = decided.context("failed to read decisions")?.try_get(0)?;
         let decided = BTreeSet::from_iter(decided);
-        for (number, entry) in (0..).zip(entries) {
-            if !decided.contains(&number) {
+
+        for (number, entry) in (0_i32..).zip(entries) {
+            let has_healed = applied.contains(&number) && !holds.contains(&entry.first_position());
+            if !has_healed && !decided.contains(&i64::from(number)) {
                 unresolved.insert(entry.identity, entry);
-            // The dead letters of a record without a key can be in different partitions, and arrive out of order.
-            } else if unresolved
-                .get(&entry.identity)
-                .is_some_and(|open| open.origin_offset <= entry.origin_offset)
-            {
+            } else if unresolved.get(&entry.identity).is_some_and(|open| !open.is_newer_than(&entry)) {
                 unresolved.remove(&entry.identity);
             }
         }
@@ -162,6 +218,8 @@ async fn count_attempts(
 struct Parsed {
     entries: Vec<Entry>,
     origins: Vec<String>,
+    /// The ids of the entries whose events can be applied without a redrive.
+    healing: NumberedIds,
 }
 
 fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
@@ -173,7 +231,13 @@ fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
             // The consumer `b.c` of the topic `a` has the same dead letter topic as the consumer `c` of `a.b`.
             Some(letter) if letter.consumer != subscription.consumer && letter.names_its_topic() => {}
             Some(letter) => {
-                parsed.entries.push(Entry::new(&letter, bytes));
+                let entry = Entry::new(&letter, bytes);
+                if let Some(EventId(id)) = entry.event
+                    && (entry.is_blocked || letter.reason.ends_with(&format!("{ID_IN_REASON}{id}")))
+                {
+                    parsed.healing.push(parsed.entries.len() as i32, letter.received.outbox_id(), id);
+                }
+                parsed.entries.push(entry);
                 parsed.origins.push(letter.origin.to_string());
             }
             None => tracing::warn!(%place, "skipping a record that is not a Brew dead letter"),

@@ -1,7 +1,9 @@
 //! Lists, redrives and discards the records that consumers could not apply.
 
 pub(crate) mod index;
+pub(crate) mod ownership;
 mod queue;
+mod waiting_rows;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,6 +16,7 @@ use tokio_postgres::Client;
 use crate::{
     Database, Databases, Error, Pool, Result,
     connection::begin_search,
+    consumers::{can_read, has_receiver_tables},
     error::Context,
     shop,
     verify::inbox::{ID_HEADERS, envelopes},
@@ -41,6 +44,16 @@ const CONSUMERS: &str = "
         select (select min(p.consumer) from processed_outbox_ids p where p.consumer > known.consumer)
           from known where consumer is not null)
     select array(select consumer from known where consumer is not null union select consumer from dead_letter_waits)";
+
+/// Lists the consumers that have applied no event since they were retired. A discard stores an id too.
+const RETIRED: &str = "
+    select array(
+        select consumer
+          from (select consumer, max(at) as at from inbox_decisions where action = 'retire' group by consumer) retired
+         where (select true from processed_outbox_ids p
+                 where p.consumer = retired.consumer and p.processed_at > retired.at
+                   and p.processed_at not in (select at from dead_letter_decisions where action = 'discard')
+                 order by p.processed_at desc limit 1) is null)";
 
 /// Restricts which subscriptions [`subscriptions`] returns.
 #[derive(Default, Clone, Copy)]
@@ -194,34 +207,59 @@ async fn consumers(
     is_only: bool,
 ) -> Result<Vec<String>> {
     let mut client = pool.take(database).await?;
-    let mut known =
+    let names =
         consumer_names(&mut client).await.context(format!("cannot read the inbox in {}", database.name))?;
     pool.give_back(database, client);
+    let mut known = Vec::from_iter(names.active);
     let unlisted = filter.consumer.map(str::to_owned).filter(|named| is_only && !known.contains(named));
     known.extend(unlisted);
     Ok(known)
 }
 
-/// Returns an empty list if the database has no inbox.
-async fn consumer_names(client: &mut Client) -> Result<Vec<String>> {
+/// The consumers that an inbox knows.
+#[derive(Default)]
+pub(crate) struct ConsumerNames {
+    pub(crate) active: BTreeSet<String>,
+    retired: BTreeSet<String>,
+}
+
+/// Returns no names if the database has no inbox.
+pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames> {
     let tables = "
         select to_regclass('processed_outbox_ids') is not null
                and to_regclass('dead_letter_waits') is not null as has_inbox,
                has_table_privilege(to_regclass('inbox_offsets'), 'select') is true as has_offsets";
     let tables = client.query_typed_one(tables, &[]).await?;
     if !tables.try_get::<_, bool>("has_inbox")? {
-        return Ok(Vec::new());
+        return Ok(ConsumerNames::default());
     }
+
     let tx = begin_search(client).await?;
-    let mut names: BTreeSet<String> =
-        tx.query_typed_one(CONSUMERS, &[]).await?.try_get::<_, Vec<_>>(0)?.into_iter().collect();
-    // A consumer that has rejected every event so far is known only by its stored offsets.
-    if tables.try_get("has_offsets")? {
-        let tracked =
-            tx.query_typed_one("select array(select distinct consumer from inbox_offsets)", &[]).await?;
-        names.extend(tracked.try_get::<_, Vec<String>>(0)?);
+    let mut retired = BTreeSet::new();
+    if can_read(tx.client(), "inbox_decisions").await?
+        && can_read(tx.client(), "dead_letter_decisions").await?
+    {
+        retired = query_names(tx.client(), RETIRED).await?;
     }
+    let mut active = query_names(tx.client(), CONSUMERS).await?;
+    active.retain(|name| !retired.contains(name));
+
+    // A consumer that has failed on every event so far is known only by its stored offsets or its registration.
+    if tables.try_get("has_offsets")? {
+        active.extend(
+            query_names(tx.client(), "select array(select distinct consumer from inbox_offsets)").await?,
+        );
+    }
+    if has_receiver_tables(tx.client()).await? {
+        active.extend(query_names(tx.client(), "select array(select consumer from inbox_consumers)").await?);
+    }
+
     tx.commit().await?;
+    Ok(ConsumerNames { active, retired })
+}
+
+async fn query_names(client: &Client, sql: &str) -> Result<BTreeSet<String>> {
+    let names: Vec<String> = client.query_typed_one(sql, &[]).await?.try_get(0)?;
     Ok(names.into_iter().collect())
 }
 

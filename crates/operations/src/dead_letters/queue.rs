@@ -6,7 +6,7 @@ use std::{
 };
 
 use events::{EventId, Place, header};
-use inbox::Action;
+use inbox::{Action, internal::Session};
 use messaging::{
     DeadLetter, KafkaOptions, Offsets, RangeReader,
     internal::{Omissions, Redrive, redrive_to},
@@ -16,12 +16,26 @@ use tokio_postgres::Client;
 
 use super::{
     Subscription, TIMEOUT, envelope,
-    index::{self, Entry, whole_topic},
+    index::{self, Entry, Position, batches, whole_topic},
+    position,
+    waiting_rows::{self, Original},
 };
-use crate::{Error, Result, compaction, error::Context, spool::hash, timestamp};
+use crate::{
+    Error, Result,
+    actions::{self, Kind, Outcome, Target, outcome},
+    compaction,
+    consumers::{decide, is_receiver},
+    error::Context,
+    failures,
+    spool::hash,
+    timestamp,
+};
 
 /// The default of `inbox.longest_replay_ms`.
 const LONGEST_REPLAY: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// Selects dead letters by their keys.
+type KeyFilter<'a> = &'a (dyn Fn(&Entry) -> bool + Sync);
 
 /// The dead letters of one subscription that have not been redriven or discarded.
 pub struct Queue {
@@ -33,6 +47,9 @@ pub struct Queue {
     pub letters: Vec<DeadLetter>,
     /// The aggregates that are blocked by dead letters, each with its number of dead letters.
     pub waiting: BTreeMap<String, i64>,
+    /// Whether the consumer is a receiver that keeps waiting events in its database.
+    #[doc(hidden)]
+    pub is_receiver: bool,
     /// The dead letters that are neither in `letters` nor selected.
     pub(crate) unread: Vec<Entry>,
     /// More about the dead letters that were last loaded, by their positions.
@@ -67,6 +84,7 @@ impl Queue {
             unread: index::read(&client, kafka, subscription).await?,
             loaded: HashMap::new(),
             waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
+            is_receiver: is_receiver(Session::new(&client, &consumer)).await?,
             kafka: kafka.clone(),
             event_topic,
             consumer,
@@ -175,8 +193,16 @@ impl Queue {
     }
 
     /// Sends `letters` back to the subscription's topic. After Kafka acknowledges a record, the consumer's database
-    /// stores the redrive.
+    /// stores the redrive. A receiver also retries their waiting events, and then the events behind them.
     pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        // This comes first. Otherwise it could hold a key again after a 1.2.0 replica has applied the copy.
+        if self.is_receiver {
+            let originals = self.originals(letters);
+            let tx = database::session::begin(&mut self.client).await?;
+            waiting_rows::wake_or_import(Session::new(tx.client(), &self.consumer), &originals).await?;
+            tx.commit().await?;
+        }
+
         let redrives = letters.iter().map(|letter| Redrive {
             letter,
             omissions: self.loaded.get(&letter.received.place()).map(|loaded| &loaded.omissions),
@@ -192,12 +218,138 @@ impl Queue {
                 "redrive stopped after {sent} of {all} records: {why}; run the command again for the rest"
             )));
         }
-        Ok(())
+        self.import_behind_letters(letters, decider).await
     }
 
     /// Discards the events permanently, and unblocks their aggregates.
     pub async fn discard(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
-        self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await
+        if !self.is_receiver {
+            return self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await;
+        }
+
+        self.resolve_in_database(Action::Discard, letters, decider).await?;
+        self.import_behind_letters(letters, decider).await
+    }
+
+    /// Retries or skips the failed events of a 1.2.0 receiver that hold their keys, and imports their successors.
+    pub(crate) async fn decide_held(
+        &mut self,
+        has_key: KeyFilter<'_>,
+        action: actions::Action,
+        decider: Decider<'_>,
+        dry_run: bool,
+    ) -> Result<Vec<Outcome>> {
+        let decision = if action == actions::Action::Discard { Action::Discard } else { Action::Redrive };
+        let holds = self.holds_without_rows().await?;
+        let failed = self
+            .select(|entry| has_key(entry) && !entry.is_blocked && holds.contains(&entry.first_position()));
+
+        let mut outcomes = Vec::new();
+        for batch in Vec::from_iter(batches(&failed)) {
+            let letters = self.load(batch).await?;
+            if !dry_run {
+                self.resolve_in_database(decision, &letters, decider).await?;
+            }
+            for letter in &letters {
+                let target = Target::new(Kind::DeadLetter, &self.topic, position(&letter.received.place()));
+                outcomes.push(outcome(
+                    target,
+                    Ok(decide::effect(&self.consumer, &failures::key(letter), action)),
+                ));
+            }
+        }
+
+        let successors = self.select_successors(has_key).await?;
+        if !dry_run {
+            self.import(&successors, decider).await?;
+        }
+        for entry in successors {
+            let target = Target::new(Kind::DeadLetter, &self.topic, entry.position());
+            outcomes.push(outcome(target, Ok("The event follows the earlier events of its key.".to_owned())));
+        }
+        Ok(outcomes)
+    }
+
+    /// For a receiver, turns the blocked dead letters of `key` into waiting events. Call it after [`Self::release`].
+    #[doc(hidden)]
+    pub async fn import_successors(&mut self, key: &str, decider: Decider<'_>) -> Result<()> {
+        let successors = self.select_successors(&|entry: &Entry| entry.has_key(key.as_bytes())).await?;
+        self.import(&successors, decider).await
+    }
+
+    async fn import_behind_letters(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        let keys: BTreeSet<u64> = letters.iter().map(|letter| hash(&letter.received.key)).collect();
+        let successors = self.select_successors(&|entry: &Entry| keys.contains(&entry.identity.key)).await?;
+        self.import(&successors, decider).await
+    }
+
+    /// Selects a receiver's blocked dead letters, up to the next one of each key that has failed itself. A dead letter
+    /// that the command has selected already is left to the command, and its hold keeps the order until then.
+    async fn select_successors(&mut self, has_key: KeyFilter<'_>) -> Result<Vec<Entry>> {
+        if !self.is_receiver || !self.unread.iter().any(|entry| entry.is_blocked && has_key(entry)) {
+            return Ok(Vec::new());
+        }
+
+        let holds = self.holds_without_rows().await?;
+        let mut failed_keys = BTreeSet::new();
+        Ok(self.select(|entry| {
+            if !has_key(entry) || !holds.contains(&entry.first_position()) {
+                return false;
+            }
+            let key = (entry.identity.partition, entry.identity.key);
+            if !entry.is_blocked {
+                failed_keys.insert(key);
+            }
+            !failed_keys.contains(&key)
+        }))
+    }
+
+    async fn import(&mut self, entries: &[Entry], decider: Decider<'_>) -> Result<()> {
+        for batch in Vec::from_iter(batches(entries)) {
+            let letters = self.load(batch).await?;
+            self.resolve_in_database(Action::Redrive, &letters, decider).await?;
+        }
+        Ok(())
+    }
+
+    /// Resolves a receiver's dead letters in one transaction, and sends nothing to Kafka.
+    async fn resolve_in_database(
+        &mut self,
+        action: Action,
+        letters: &[DeadLetter],
+        decider: Decider<'_>,
+    ) -> Result<()> {
+        let originals = self.originals(letters);
+        let remaining = self.remaining_events();
+        let tx = database::session::begin(&mut self.client).await?;
+        let session = Session::new(tx.client(), &self.consumer);
+
+        if action == Action::Discard {
+            // The id of an event with another dead letter is not stored, for the same reason as in `record`.
+            let ids: BTreeSet<EventId> =
+                letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
+            let ids: Vec<_> = ids.difference(&remaining).map(|id| id.0).collect();
+            decide::store_ids(session, &ids).await?;
+            waiting_rows::delete(session, &originals).await?;
+        } else {
+            waiting_rows::wake_or_import(session, &originals).await?;
+        }
+
+        waiting_rows::record(session, action, letters, decider).await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// Leaves out a dead letter whose header names another topic, because it must not change that topic's events.
+    fn originals<'a>(&self, letters: &'a [DeadLetter]) -> Vec<Original<'a>> {
+        let original = |letter: &'a DeadLetter| {
+            let loaded = self.loaded.get(&letter.received.place());
+            Original { letter, omissions: loaded.map(|loaded| loaded.omissions.clone()).unwrap_or_default() }
+        };
+        letters.iter().filter(|letter| letter.origin.topic == self.event_topic).map(original).collect()
+    }
+
+    async fn holds_without_rows(&self) -> Result<BTreeSet<Position>> {
+        waiting_rows::holds_without_rows(Session::new(&self.client, &self.consumer), &self.event_topic).await
     }
 
     /// Finds the dead letters that still block `aggregate` although Kafka has deleted them. Returns the positions of
@@ -205,6 +357,14 @@ impl Queue {
     pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
         let mut expired =
             inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
+        // A waiting event has its own copy of the record, so it cannot expire.
+        if self.is_receiver {
+            let holds = self.holds_without_rows().await?;
+            expired.retain(|place| {
+                holds.contains(&Position { partition: place.partition, offset: place.offset })
+            });
+        }
+
         // Read the dead letter topic after the inbox, and include dead letters that were already redriven. Otherwise a
         // dead letter could appear to be deleted from Kafka while its redrive is in progress.
         let mut reader = whole_topic(&self.kafka, &self.topic).await?;
@@ -224,7 +384,9 @@ impl Queue {
 
     /// The ids of the events whose dead letters were not taken.
     pub(crate) fn remaining_events(&self) -> BTreeSet<EventId> {
-        let unread = self.unread.iter().filter_map(|entry| entry.event);
+        // A receiver applies a blocked copy without another decision, so that copy must not keep a discarded event.
+        let unread = self.unread.iter().filter(|entry| !(self.is_receiver && entry.is_blocked));
+        let unread = unread.filter_map(|entry| entry.event);
         self.letters.iter().filter_map(envelope).map(|event| event.event_id).chain(unread).collect()
     }
 

@@ -84,9 +84,9 @@ pub struct Verdict {
     /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. The inbox has
     /// both applied and discarded events, and telling them apart needs the position of the event's Kafka record. The
     /// outcome is `applied or discarded` if an operator discarded a record that the search did not find, at the time
-    /// when this event entered the inbox.
+    /// when this event entered the inbox. A receiver's event can also be `waiting` or `skipped`.
     pub outcome: &'static str,
-    /// Why the consumer dead-lettered the event, if it did.
+    /// Why the consumer dead-lettered the event, or why the event is waiting or was skipped.
     pub reason: Option<String>,
 }
 

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use events::{header, topic};
+use inbox::internal::Session;
 use messaging::KafkaOptions;
 use tokio_postgres::types::Type;
 
 use super::{Event, Verdict};
 use crate::{
     Databases, Error, Result,
+    consumers::{can_read, has_receiver_tables},
     dead_letters::{self, Discovery, Queue, Subscription},
     error::Context,
 };
@@ -44,6 +46,19 @@ const IN_INBOX: &str = "
       from processed_outbox_ids
      where (outbox_id = $1 and event_id = $2 or outbox_id = 0 and source = '' and event_id in ($2, $6))
        and consumer = $3
+     limit 1";
+
+const WAITING: &str = "
+    select dead_letter_offset is not null as has_dead_letter,
+           coalesce(last_error, 'queued behind the earlier events of its key') as reason
+      from inbox_waiting where event_id = any ($2) and (consumer = $1) is true
+     order by generation, record_offset limit 1";
+
+/// A skip has exactly the time of the inbox row that it stored.
+const SKIPPED: &str = "
+    select format('%s: %s', by_whom, why) as reason
+      from inbox_decisions join processed_outbox_ids using (consumer, event_id)
+     where (consumer, action, outbox_id, source, at) = ($1, 'skip', 0, '', processed_at) and event_id = any ($2)
      limit 1";
 
 /// Adds each consumer's outcome to `events`. Returns the reasons why databases or consumers were skipped.
@@ -96,12 +111,23 @@ async fn add_verdicts(
         return Ok(());
     }
     let (client, mut queue) = (subscription.database.open().await?, None);
+    let session = Session::new(&client, &subscription.consumer);
+    let is_migrated = has_receiver_tables(&client).await? && can_read(&client, "inbox_decisions").await?;
+
     for event in events.iter_mut().filter(|event| event.topic == subscription.topic) {
         // A bridge is a trigger that copies events from an application's own outbox table to Brew's. For a copied
         // event, the `id` header holds the id from the application's table. The consumer may have stored that id
         // instead of Brew's event id.
         let headers: serde_json::Value = serde_json::from_str(&event.headers).unwrap_or_default();
         let bridged_id = headers[header::ID].as_str().map(inbox::event_uuid);
+        let ids = [Some(event.event_id), bridged_id];
+
+        let mut waiting = None;
+        let mut skipped = None;
+        if is_migrated {
+            waiting = session.query(WAITING, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
+            skipped = session.query(SKIPPED, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
+        }
         let stored = client
             .query_typed(
                 IN_INBOX,
@@ -115,11 +141,23 @@ async fn add_verdicts(
                 ],
             )
             .await?;
+
+        let consumer = subscription.consumer.clone();
+        if let Some(row) = skipped {
+            event.verdicts.push(Verdict { consumer, outcome: "skipped", reason: row.try_get("reason")? });
+            continue;
+        }
+        if let Some(row) = waiting.filter(|_| stored.is_empty()) {
+            let outcome = if row.try_get("has_dead_letter")? { "dead-lettered" } else { "waiting" };
+            event.verdicts.push(Verdict { consumer, outcome, reason: row.try_get("reason")? });
+            continue;
+        }
+
         if let (Evidence::DeadLetters(kafka), [], None) = (evidence, stored.as_slice(), &queue) {
             queue = Some(Queue::open(subscription, kafka).await?);
         }
         let failure = match queue.as_mut().filter(|_| stored.is_empty()) {
-            Some(queue) => failure(queue, [Some(event.event_id), bridged_id]).await?,
+            Some(queue) => failure(queue, ids).await?,
             None => None,
         };
         let (outcome, reason) = match (stored.first(), failure) {
@@ -130,7 +168,7 @@ async fn add_verdicts(
             (None, None) if matches!(evidence, Evidence::InboxOnly) => continue,
             (None, None) => ("not applied", None),
         };
-        event.verdicts.push(Verdict { consumer: subscription.consumer.clone(), outcome, reason });
+        event.verdicts.push(Verdict { consumer, outcome, reason });
     }
     Ok(())
 }

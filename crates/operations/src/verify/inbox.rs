@@ -1,15 +1,17 @@
-//! Finds the events that a consumer group has passed, but that are neither in its inbox nor dead letters. A restore of
-//! the consumer's database leaves such events.
+//! Finds the events that a consumer group has passed, but that are not in its inbox, waiting or dead letters. A restore
+//! of the consumer's database leaves such events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use events::{Envelope, Place, header};
+use inbox::internal::Session;
 use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, Received};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use crate::{
     Error, Result,
+    consumers::is_receiver,
     dead_letters::{Subscription, index::whole_topic},
 };
 
@@ -22,6 +24,11 @@ const STORED: &str = "
                                  where (outbox_id, event_id, consumer) = (nullif(id.outbox_id, 0), id.event_id, $1)
                                 offset 0))";
 
+const WAITING: &str = "
+    select array(select number from unnest($2, $3, $4) as id (number, outbox_id, event_id)
+                  where exists (select from inbox_waiting w
+                                 where w.event_id = id.event_id and (w.consumer = $1) is true offset 0))";
+
 /// The headers in which producers usually put an event's id.
 pub const ID_HEADERS: &[&str] = &[header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID];
 
@@ -32,6 +39,8 @@ pub struct Comparison {
     pub applied: u64,
     /// The event types of those records.
     pub applied_types: BTreeSet<String>,
+    /// The number of records that are stored as a receiver's waiting events.
+    pub waiting: u64,
     /// The number of records that were not checked.
     pub without_id: usize,
     /// The type of each missing event, by its position.
@@ -41,7 +50,7 @@ pub struct Comparison {
 impl Comparison {
     /// Whether there were records, and none of them had an id.
     pub fn lacks_ids(&self) -> bool {
-        self.without_id > 0 && self.applied == 0 && self.missing.is_empty()
+        self.without_id > 0 && self.applied == 0 && self.waiting == 0 && self.missing.is_empty()
     }
 }
 
@@ -54,17 +63,26 @@ pub async fn compare_inbox(
     from: &Offsets,
     to: &Offsets,
 ) -> Result<Comparison> {
+    let session = Session::new(client, &subscription.consumer);
+    let can_wait = is_receiver(session).await?;
+
     let mut found = Comparison::default();
     let mut reader = RangeReader::new(kafka, &subscription.topic, from, to);
     while let Some(mut records) = reader.next_batch().await? {
         found.without_id += records.extract_if(.., |record| ids(record, id_headers).next().is_none()).count();
-        let stored = stored(client, &subscription.consumer, &records, id_headers).await?;
+        let numbered = NumberedIds::of(&records, id_headers);
+        // In the other order, an event that is applied between the two queries would seem to be missing.
+        let waiting = if can_wait { numbered.query(session, WAITING).await? } else { BTreeSet::new() };
+        let stored = numbered.in_inbox(session).await?;
+
         for (number, record) in (0..).zip(&records) {
             let event_type = record.header(header::EVENT_TYPE).or(record.header(header::CLOUDEVENTS_TYPE));
             let event_type = format!("{:.200}", event_type.unwrap_or("unknown"));
             if stored.contains(&number) {
                 found.applied += 1;
                 found.applied_types.insert(event_type);
+            } else if waiting.contains(&number) {
+                found.waiting += 1;
             } else {
                 found.missing.insert(record.place(), event_type);
             }
@@ -96,33 +114,52 @@ fn ids(record: &Received, id_headers: &[&'static str]) -> impl Iterator<Item = U
     envelopes(record, id_headers).map(|event| event.event_id.0)
 }
 
-/// Returns the positions in `records` of the events that are in the inbox.
-async fn stored(
-    client: &Client,
-    consumer: &str,
-    records: &[Received],
-    id_headers: &[&'static str],
-) -> Result<Vec<i32>> {
-    let mut numbers = Vec::new();
-    let mut outbox_ids = Vec::new();
-    let mut event_ids = Vec::new();
-    for (number, record) in (0_i32..).zip(records) {
-        for id in ids(record, id_headers) {
-            numbers.push(number);
-            outbox_ids.push(record.outbox_id());
-            event_ids.push(id);
+/// Event ids to look up, each with the number of its record in a batch.
+#[derive(Default)]
+pub(crate) struct NumberedIds {
+    numbers: Vec<i32>,
+    outbox_ids: Vec<Option<i64>>,
+    event_ids: Vec<Uuid>,
+}
+
+impl NumberedIds {
+    fn of(records: &[Received], id_headers: &[&'static str]) -> Self {
+        let mut numbered = Self::default();
+        for (number, record) in (0..).zip(records) {
+            for id in ids(record, id_headers) {
+                numbered.push(number, record.outbox_id(), id);
+            }
         }
+        numbered
     }
-    let found = client
-        .query_typed_one(
-            STORED,
-            &[
-                (&consumer, Type::TEXT),
-                (&numbers, Type::INT4_ARRAY),
-                (&outbox_ids, Type::INT8_ARRAY),
-                (&event_ids, Type::UUID_ARRAY),
-            ],
-        )
-        .await?;
-    Ok(found.try_get(0)?)
+
+    pub(crate) fn push(&mut self, number: i32, outbox_id: Option<i64>, event_id: Uuid) {
+        self.numbers.push(number);
+        self.outbox_ids.push(outbox_id);
+        self.event_ids.push(event_id);
+    }
+
+    /// Returns the numbers of the records whose events are in the inbox.
+    pub(crate) async fn in_inbox(&self, session: Session<'_>) -> Result<BTreeSet<i32>> {
+        self.query(session, STORED).await
+    }
+
+    async fn query(&self, session: Session<'_>, sql: &'static str) -> Result<BTreeSet<i32>> {
+        if self.numbers.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+
+        let rows = session
+            .query(
+                sql,
+                &[
+                    (&self.numbers, Type::INT4_ARRAY),
+                    (&self.outbox_ids, Type::INT8_ARRAY),
+                    (&self.event_ids, Type::UUID_ARRAY),
+                ],
+            )
+            .await?;
+        let found: Vec<i32> = rows[0].try_get(0)?;
+        Ok(found.into_iter().collect())
+    }
 }

@@ -3,6 +3,7 @@
 //! [`outbox`] compares one outbox of any application with Kafka, and works while its publishers are running. The other
 //! items check the whole coffee shop, and are re-exported from [`crate::shop::verify`].
 
+pub(crate) mod gaps;
 pub(crate) mod inbox;
 pub mod outbox;
 

@@ -1,0 +1,146 @@
+//! Pauses, resumes and retires a consumer, and accepts its gaps.
+
+use inbox::internal::{Session, consumer_status};
+use messaging::{Group, KafkaOptions};
+use outbox::Decider;
+use tokio_postgres::types::Type;
+
+use super::open_migrated;
+use crate::{Database, Error, Result, dead_letters::consumer_names};
+
+const GROUPS: &str = "select $1 as name union select consumer_group from inbox_offsets where consumer = $1";
+
+const SET_PAUSED: &str = "update inbox_consumers set is_paused = $2 where consumer = $1";
+
+/// Accepts only the gaps $2, because a newer one is not in the audit entry.
+const ACCEPT_GAPS: &str = "
+    update inbox_offsets set gap = null
+     where consumer = $1 and format('%s/%s: %s', topic, partition, gap) = any ($2)";
+
+const RETIRE: &str = "
+    with offsets as (delete from inbox_offsets where consumer = $1)
+    delete from inbox_consumers where consumer = $1";
+
+const AUDIT: &str = "
+    insert into inbox_decisions (consumer, action, subject, by_whom, why) values ($1, $2, $3, $4, $5)";
+
+/// A change to a whole consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Control {
+    /// Stop delivering events.
+    Pause,
+    /// Undo a pause.
+    Resume,
+    /// Stop reporting the records that were lost unread.
+    AcceptGap,
+    /// Remove the registration and the offsets, and keep the ids.
+    Retire,
+}
+
+impl Control {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Pause => "pause",
+            Self::Resume => "resume",
+            Self::AcceptGap => "accept-gap",
+            Self::Retire => "retire",
+        }
+    }
+}
+
+/// Applies `control`, and returns a sentence about its effect. A refusal is an [`Error::Invalid`].
+pub async fn control_consumer(
+    database: &Database,
+    kafka: &KafkaOptions,
+    consumer: &str,
+    control: Control,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<String> {
+    if control == Control::Retire {
+        let client = open_migrated(database).await?;
+        refuse_members(Session::new(&client, consumer), kafka).await?;
+    }
+    control_in_database(database, consumer, control, decider, dry_run).await
+}
+
+/// The part of [`control_consumer`] that needs no Kafka. It is enough for every control but [`Control::Retire`].
+pub async fn control_in_database(
+    database: &Database,
+    consumer: &str,
+    control: Control,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<String> {
+    let mut client = open_migrated(database).await?;
+    if !consumer_names(&mut client).await?.active.contains(consumer) {
+        return Err(Error::Invalid(format!("the inbox in {} has no consumer {consumer}", database.name)));
+    }
+
+    let tx = database::session::begin(&mut client).await?;
+    let session = Session::new(tx.client(), consumer);
+    let status = consumer_status(session).await?;
+    let gaps = status.gaps.join("; ");
+
+    let effect = match control {
+        Control::Pause | Control::Resume if !status.is_registered => {
+            Err(format!("{consumer} is not registered; only inbox-receiver can be paused"))
+        }
+        Control::Pause => Ok(format!("{consumer} delivers no events until it is resumed.")),
+        Control::Resume => Ok(format!("{consumer} delivers events again.")),
+        Control::AcceptGap if gaps.is_empty() => Err(format!("{consumer} has recorded no gap")),
+        Control::AcceptGap => Ok(format!("{consumer} no longer reports this loss: {gaps}.")),
+        Control::Retire if status.waiting() > 0 => Err(format!(
+            "{consumer} has {} waiting event(s); retry, skip or export them first",
+            status.waiting()
+        )),
+        Control::Retire => {
+            Ok(format!("{consumer} loses its registration and its offsets, and keeps its ids."))
+        }
+    };
+    let effect = effect.map_err(Error::Invalid)?;
+    if dry_run {
+        return Ok(effect);
+    }
+
+    let is_paused = control == Control::Pause;
+    match control {
+        Control::Pause | Control::Resume => session.query(SET_PAUSED, &[(&is_paused, Type::BOOL)]).await?,
+        Control::AcceptGap => session.query(ACCEPT_GAPS, &[(&status.gaps, Type::TEXT_ARRAY)]).await?,
+        Control::Retire => session.query(RETIRE, &[]).await?,
+    };
+
+    let subject = if control == Control::AcceptGap { gaps.as_str() } else { "" };
+    audit(session, control.as_str(), subject, decider).await?;
+    tx.commit().await?;
+    Ok(effect)
+}
+
+/// Fails if one of the consumer's groups has members.
+pub(super) async fn refuse_members(session: Session<'_>, kafka: &KafkaOptions) -> Result<()> {
+    for row in session.query(GROUPS, &[]).await? {
+        let name: &str = row.try_get("name")?;
+        if Group::new(kafka, name)?.has_members(name).await? {
+            return Err(Error::Invalid(format!(
+                "the group {name} has members; stop them, and wait for their session timeout"
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn audit(
+    session: Session<'_>,
+    action: &str,
+    subject: &str,
+    decider: Decider<'_>,
+) -> Result<()> {
+    let Decider { who, why } = decider;
+    session
+        .query(
+            AUDIT,
+            &[(&action, Type::TEXT), (&subject, Type::TEXT), (&who, Type::TEXT), (&why, Type::TEXT)],
+        )
+        .await?;
+    Ok(())
+}

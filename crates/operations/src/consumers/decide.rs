@@ -1,0 +1,216 @@
+//! Retries and skips a receiver's waiting events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inbox::internal::{Session, waiting};
+use messaging::KafkaOptions;
+use outbox::Decider;
+use tokio_postgres::{error::SqlState, types::Type};
+use uuid::Uuid;
+
+use super::open_migrated;
+use crate::{
+    Database, Error, Result,
+    actions::{Action, Kind, Outcome, Target, outcome},
+    dead_letters::{Queue, Subscription, index::Entry},
+};
+
+/// The maximum number of rows in one transaction. The receiver may have to wait for their locks.
+const CHUNK_ROWS: usize = 500;
+
+/// A null parameter does not restrict the selection. $4 includes the events that have not failed.
+const SELECT: &str = "
+    select consumer, array_agg(id order by id) as ids from inbox_waiting
+     where ($1 is null or consumer = $1) and ($2 is null or id = any ($2)) and ($3 is null or aggregate_id = any ($3))
+       and ($4 or failure is not null)
+     group by consumer";
+
+const READ: &str = "
+    select id, event_id, coalesce(aggregate_id, 'a null key') as key from inbox_waiting
+     where id = any ($2) and (consumer = $1) is true";
+
+const STORE_IDS: &str = "
+    insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
+    select 0, '', event_id, $1 from unnest($2) event_id order by event_id
+        on conflict do nothing
+    returning event_id";
+
+const HELD_TOPICS: &str = "select distinct topic from dead_letter_waits where consumer = $1";
+
+/// Selects waiting events. With neither ids nor keys, it selects every failed event.
+#[derive(Clone, Copy, Default)]
+pub struct WaitingSelection<'a> {
+    /// Only this consumer's events.
+    pub consumer: Option<&'a str>,
+    /// These rows. Only a skip by id applies to an event that has not failed.
+    pub ids: Option<&'a [i64]>,
+    /// The failed events of these keys.
+    pub keys: Option<&'a [String]>,
+}
+
+struct WaitingEvent {
+    row: i64,
+    id: Option<Uuid>,
+    key: String,
+}
+
+/// Skips the selected events if `action` is a discard, and retries them otherwise. Both resolve their dead letters.
+pub async fn decide_waiting(
+    database: &Database,
+    selection: WaitingSelection<'_>,
+    action: Action,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    let WaitingSelection { consumer, ids, keys } = selection;
+    let mut client = open_migrated(database).await?;
+
+    // The rows are selected once, so that a successor which fails meanwhile is not skipped too.
+    let includes_queued = action == Action::Discard && ids.is_some();
+    let selected = client
+        .query_typed(
+            SELECT,
+            &[
+                (&consumer, Type::TEXT),
+                (&ids, Type::INT8_ARRAY),
+                (&keys, Type::TEXT_ARRAY),
+                (&includes_queued, Type::BOOL),
+            ],
+        )
+        .await?;
+
+    let mut effects = BTreeMap::new();
+    for id in ids.unwrap_or_default() {
+        effects.insert(*id, Err("No parked or retrying event has this id."));
+    }
+    for group in selected {
+        let consumer: &str = group.try_get("consumer")?;
+        let rows: Vec<i64> = group.try_get("ids")?;
+        for chunk in rows.chunks(CHUNK_ROWS) {
+            let tx = database::session::begin(&mut client).await?;
+            let decided =
+                decide_chunk(Session::new(tx.client(), consumer), chunk, action, decider, dry_run).await?;
+            tx.commit().await?;
+            effects.extend(decided.into_iter().map(|(row, effect)| (row, Ok(effect))));
+        }
+    }
+
+    let target = |row: i64| Target::new(Kind::WaitingEvent, &database.name, row);
+    Ok(effects.into_iter().map(|(row, effect)| outcome(target(row), effect)).collect())
+}
+
+/// Returns the effect on each of `rows` that still exists.
+async fn decide_chunk(
+    session: Session<'_>,
+    rows: &[i64],
+    action: Action,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<BTreeMap<i64, String>> {
+    let mut events = Vec::new();
+    for row in session.query(READ, &[(&rows, Type::INT8_ARRAY)]).await? {
+        events.push(WaitingEvent {
+            row: row.try_get("id")?,
+            id: row.try_get("event_id")?,
+            key: row.try_get("key")?,
+        });
+    }
+
+    let mut settled = Vec::new();
+    match action {
+        _ if dry_run => {}
+        Action::Discard => {
+            let ids: Vec<Uuid> = events.iter().filter_map(|event| event.id).collect();
+            let stored = store_ids(session, &ids).await?;
+            settled.extend(events.extract_if(.., |event| event.id.is_some_and(|id| !stored.contains(&id))));
+
+            let skipped: Vec<i64> = events.iter().map(|event| event.row).collect();
+            record(session, &skipped, "skip", decider).await?;
+            waiting::delete(session, rows).await?;
+        }
+        _ => {
+            waiting::wake(session, rows).await?;
+            record(session, rows, "retry", decider).await?;
+            waiting::reconcile(session, rows).await?;
+        }
+    }
+
+    let mut effects = BTreeMap::new();
+    for WaitingEvent { row, key, .. } in events {
+        effects.insert(row, effect(session.consumer, &key, action));
+    }
+    for WaitingEvent { row, key, .. } in settled {
+        effects
+            .insert(row, format!("The event of {key} was already applied or skipped, and no longer waits."));
+    }
+    Ok(effects)
+}
+
+/// Describes what a retry or a skip does to an event of `key`.
+pub(crate) fn effect(consumer: &str, key: &str, action: Action) -> String {
+    match action {
+        Action::Discard => {
+            format!("{consumer} never applies this event of {key}. Later events go ahead without it.")
+        }
+        _ => format!("{consumer} tries the event of {key} again. Later events follow once it is applied."),
+    }
+}
+
+/// Adds the ids of skipped events to the inbox, and returns those that were new.
+///
+/// Call it before the transaction locks a waiting event or a hold. A hanging handler may have inserted one of the ids,
+/// and the receiver must not wait for that handler too.
+pub(crate) async fn store_ids(session: Session<'_>, ids: &[Uuid]) -> Result<BTreeSet<Uuid>> {
+    session.client.batch_execute("set local lock_timeout = '3s'").await?;
+
+    match session.query(STORE_IDS, &[(&ids, Type::UUID_ARRAY)]).await {
+        Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => Err(Error::Unfinished(
+            "a handler's open transaction holds the id of a selected event, and may still apply it; pause the \
+             consumer, end that transaction, and try again"
+                .to_owned(),
+        )),
+        rows => rows?.iter().map(|row| Ok(row.try_get("event_id")?)).collect(),
+    }
+}
+
+async fn record(session: Session<'_>, rows: &[i64], action: &str, decider: Decider<'_>) -> Result<()> {
+    let Decider { who, why } = decider;
+    let sql = include_str!("record_decisions.sql");
+    session
+        .query(
+            sql,
+            &[(&rows, Type::INT8_ARRAY), (&action, Type::TEXT), (&who, Type::TEXT), (&why, Type::TEXT)],
+        )
+        .await?;
+    Ok(())
+}
+
+/// Retries or skips the dead letters of a 1.2.0 receiver that hold `keys`, or any key, and imports their successors.
+pub async fn decide_held_keys(
+    database: &Database,
+    kafka: &KafkaOptions,
+    consumer: &str,
+    keys: Option<&[String]>,
+    action: Action,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    let client = database.open().await?;
+    let has_key =
+        |entry: &Entry| keys.is_none_or(|keys| keys.iter().any(|key| entry.has_key(key.as_bytes())));
+
+    let mut outcomes = Vec::new();
+    for row in Session::new(&client, consumer).query(HELD_TOPICS, &[]).await? {
+        let subscription = Subscription {
+            database: database.clone(),
+            topic: row.try_get("topic")?,
+            consumer: consumer.to_owned(),
+        };
+        let mut queue = match Queue::open(&subscription, kafka).await {
+            Err(Error::Kafka(messaging::Error::NoTopic(_))) => continue,
+            queue => queue?,
+        };
+        outcomes.extend(queue.decide_held(&has_key, action, decider, dry_run).await?);
+    }
+    Ok(outcomes)
+}

@@ -1,0 +1,64 @@
+//! Finds the records that Kafka deleted before a consumer read them.
+
+use std::collections::BTreeSet;
+
+use inbox::internal::Session;
+use messaging::{Group, Offsets};
+use tokio_postgres::{Client, Row, types::Type};
+
+use crate::{Result, consumers::can_read};
+
+/// Reads the gap through JSON, because its columns are missing before the migration `inbox_0009`.
+const STORED: &str = "
+    select topic, partition, to_jsonb(o) ->> 'gap' as gap,
+           greatest(next_offset, (to_jsonb(o) ->> 'gap_end')::bigint) as accounted_until
+      from inbox_offsets o where (consumer, consumer_group) = ($1, $2) order by topic, partition";
+
+/// Describes each gap that no operator has accepted, in `topics` and in the topics with stored offsets.
+pub async fn find_gaps(
+    client: &Client,
+    consumer: &str,
+    group: &Group,
+    group_name: &str,
+    topics: &[String],
+) -> Result<Vec<String>> {
+    let session = Session::new(client, consumer);
+    let mut topics: BTreeSet<String> = topics.iter().cloned().collect();
+    for row in stored_offsets(session, group_name).await? {
+        topics.insert(row.try_get("topic")?);
+    }
+    let topics = Vec::from_iter(topics);
+
+    // The offsets are read after the starts, so that a running consumer does not seem to be behind them.
+    let starts = group.starts(&topics).await?;
+    let committed = group.committed(&topics).await?.offsets;
+    let stored = stored_offsets(session, group_name).await?;
+
+    // A committed offset of 0 stands for a missing one. A stored offset replaces the committed one, which can be late.
+    let mut offsets: Vec<_> = committed.iter().filter(|(_, _, offset)| *offset > 0).collect();
+    let mut gaps = Vec::new();
+    for row in &stored {
+        let topic: &str = row.try_get("topic")?;
+        let partition: i32 = row.try_get("partition")?;
+        let gap: Option<&str> = row.try_get("gap")?;
+        gaps.extend(gap.map(|gap| format!("{topic}/{partition}: {gap}")));
+        offsets.push((topic, partition, row.try_get("accounted_until")?));
+    }
+
+    for (topic, partition, offset) in Offsets::from_iter(offsets).iter() {
+        let last = starts.get(topic, partition) - 1;
+        if offset <= last {
+            gaps.push(format!(
+                "{topic}/{partition}: Kafka deleted the offsets {offset} to {last} before they were read"
+            ));
+        }
+    }
+    Ok(gaps)
+}
+
+async fn stored_offsets(session: Session<'_>, group: &str) -> Result<Vec<Row>> {
+    if !can_read(session.client, "inbox_offsets").await? {
+        return Ok(Vec::new());
+    }
+    Ok(session.query(STORED, &[(&group, Type::TEXT)]).await?)
+}
