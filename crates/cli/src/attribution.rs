@@ -7,7 +7,8 @@ use outbox::Decider;
 #[derive(Args)]
 pub(crate) struct Attribution {
     /// The reason for this action, recorded in the audit trail. Required for `discard`, `skip-head` and
-    /// `prune-adopted`. `republish`, `release` and `reconcile` need it unless --dry-run is set.
+    /// `prune-adopted`. `republish`, `release`, `reconcile`, `inbox skip` and `inbox accept-gap` need it unless
+    /// --dry-run is set.
     #[arg(long, default_value = "")]
     why: String,
     /// The operator's name, recorded in the audit trail.

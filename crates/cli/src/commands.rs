@@ -27,7 +27,7 @@ enum Command {
     Order(shop::order::OrderArgs),
     /// Show or add stock.
     Stock(shop::stock::StockArgs),
-    /// Test a consumer.
+    /// Inspect, manage and test consumers.
     #[command(subcommand)]
     Inbox(inbox::Command),
     /// Inspect, redrive or discard dead letters (records that a consumer could not apply).

@@ -1,10 +1,147 @@
-//! Tests of `brewctl inbox verify` and `brewctl inbox selftest --handler`.
+//! Tests of `brewctl inbox`, and of `brewctl dlq` on a receiver's database.
 
-use messaging::Group;
+use events::header;
+use messaging::{DeadLetters, Group, Received};
 use serde_json::Value;
 use testkit::{Behaviour, Handler, run_to_end, until};
 
-use crate::{brewctl::brewctl, receiver::Application, shop::BREW};
+use crate::{
+    brewctl::{brewctl, listed},
+    receiver::Application,
+    shop::BREW,
+};
+
+async fn register(app: &Application) {
+    let insert = format!("insert into inbox_consumers values ('{}', array['{}'])", app.consumer, app.topic);
+    app.database.execute(&insert).await;
+}
+
+/// Leaves what a 1.2.0 receiver would: `a=0` is rejected, and `a=1` to `a=3` are dead letters behind it.
+async fn hold_key_with_dead_letters(app: &Application) {
+    let Application { consumer, topic, .. } = app;
+    let records = [0, 1, 2, 3].map(|offset: i64| Received {
+        topic: topic.clone(),
+        partition: 0,
+        offset,
+        key: b"a".to_vec(),
+        payload: offset.to_string().into_bytes(),
+        headers: vec![(header::EVENT_ID.to_owned(), format!("a={offset}").into_bytes())],
+    });
+
+    let mut letters: Vec<_> =
+        records.iter().map(|record| (record, format!("waits behind {topic}/0/0"))).collect();
+    letters[0].1 = "rejected".to_owned();
+    DeadLetters::new(&app.kafka, consumer).write(&mut letters).await.unwrap();
+
+    let hold = format!(
+        "insert into dead_letter_waits select '{consumer}', '{topic}', 'a', 0, generate_series(0, 3)"
+    );
+    app.database.execute(&hold).await;
+}
+
+async fn status(app: &Application) -> Value {
+    let output = brewctl(&app.database, "inbox status --json").await.unwrap();
+    serde_json::from_str::<Value>(&output).unwrap()[0].take()
+}
+
+#[tokio::test]
+async fn retry_and_skip_free_their_keys_and_resolve_their_dead_letters() {
+    let app = Application::new().await;
+    app.answer("bad", 422);
+    app.send(&["a=bad", "a=1", "b=bad", "b=2"]).await;
+    let _receiver = app.start_receiver(&[]);
+    app.until_offset(4).await;
+    let parked = "select count(dead_letter_offset) from inbox_waiting";
+    until("two parked events", async || (app.database.number(parked).await == 2).then_some(())).await;
+
+    let shown = status(&app).await;
+    assert_eq!(shown["queued"], 2, "{shown}");
+    assert_eq!(shown["events"][0]["blocks"], 1, "{shown}");
+    let report = brewctl(&app.database, &format!("inbox verify --of {}", app.consumer)).await.unwrap();
+    assert!(report.contains("4 waiting"), "{report}");
+    assert!(brewctl(&app.database, "inbox export").await.unwrap_err().contains("has members"));
+
+    app.handler.set_behaviour(|_| Behaviour::Apply);
+    brewctl(&app.database, "inbox skip --key a --why test").await.unwrap();
+    brewctl(&app.database, "inbox retry --all").await.unwrap();
+    until("both keys", async || (app.applied().await == ["a=1", "b=bad", "b=2"]).then_some(())).await;
+
+    let mut actions = listed(&app.database, "audit", "action").await;
+    actions.sort();
+    assert_eq!(actions, ["discard", "redrive", "retry", "skip"]);
+}
+
+#[tokio::test]
+async fn discard_imports_the_successors_and_export_turns_them_into_dead_letters_again() {
+    let app = Application::new().await;
+    register(&app).await;
+    hold_key_with_dead_letters(&app).await;
+
+    let discard = format!("dlq discard --topic {}.{}.dlq 0:0 0:2 --why test", app.topic, app.consumer);
+    brewctl(&app.database, &discard).await.unwrap();
+    assert_eq!(status(&app).await["queued"], 2);
+
+    brewctl(&app.database, "inbox export").await.unwrap();
+    let origins = [1, 3].map(|offset| format!("{}/0/{offset}", app.topic));
+    assert_eq!(listed(&app.database, "dlq list", "from").await, origins);
+    assert_eq!(app.database.number("select count(*) from dead_letter_waits").await, 2);
+    assert_eq!(status(&app).await, Value::Null);
+}
+
+#[tokio::test]
+async fn blocked_dead_letter_is_resolved_once_it_is_applied_and_retry_imports_the_others() {
+    let app = Application::new().await;
+    register(&app).await;
+    hold_key_with_dead_letters(&app).await;
+
+    app.database.execute(&format!("select inbox_accept('{}', 'a=1')", app.consumer)).await;
+    app.database.execute("delete from dead_letter_waits where record_offset = 1").await;
+    assert_eq!(listed(&app.database, "dlq list", "at").await, ["0:0", "0:2", "0:3"]);
+
+    brewctl(&app.database, "inbox retry --key a").await.unwrap();
+    assert_eq!(status(&app).await["queued"], 3);
+}
+
+#[tokio::test]
+async fn consumer_is_paused_has_its_gap_accepted_and_is_retired() {
+    let app = Application::new().await;
+    let Application { database, consumer, topic, .. } = &app;
+    register(&app).await;
+    let prepare = format!(
+        "select inbox_accept('{consumer}', 'a=1');
+         insert into inbox_offsets (consumer, consumer_group, topic, partition, next_offset, gap)
+         values ('{consumer}', '{consumer}', '{topic}', 0, 0, 'lost')"
+    );
+    database.execute(&prepare).await;
+
+    let report = brewctl(database, &format!("inbox verify --of {consumer}")).await.unwrap_err();
+    assert!(report.contains(&format!("gap in {topic}/0: lost")), "{report}");
+
+    brewctl(database, "inbox pause").await.unwrap();
+    brewctl(database, "inbox accept-gap --why test").await.unwrap();
+    let shown = status(&app).await;
+    assert_eq!(shown["is_paused"].as_bool(), Some(true));
+    assert_eq!(shown["gaps"], serde_json::json!([]));
+
+    brewctl(database, "inbox retire").await.unwrap();
+    let refusal = brewctl(database, &format!("inbox resume --of {consumer}")).await.unwrap_err();
+    assert!(refusal.contains("has no consumer"), "{refusal}");
+    assert_eq!(database.number("select count(*) from processed_outbox_ids").await, 1);
+}
+
+#[tokio::test]
+async fn dlq_refuses_the_inbox_of_another_consumer() {
+    let app = Application::new().await;
+    app.database.execute("select inbox_accept('another', 'a=1')").await;
+    app.send(&["a=1"]).await;
+    let group = Group::new(&app.kafka, &app.consumer).unwrap();
+    let commit = async || group.commit([(&*app.topic, 0, 1)].into_iter().collect(), String::new()).await.ok();
+    until("the group's coordinator", commit).await;
+
+    let discard = format!("dlq discard --of {} --all --why test", app.consumer);
+    let refusal = brewctl(&app.database, &discard).await.unwrap_err();
+    assert!(refusal.contains("is not the database of"), "{refusal}");
+}
 
 #[tokio::test]
 async fn verify_finds_a_missing_event_and_rewinds_the_group_to_it() {

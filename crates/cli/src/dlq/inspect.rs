@@ -45,11 +45,9 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
         note("no unresolved dead letters");
     }
     for queue in &queues {
+        let holders = if queue.is_receiver { "waiting event(s) or dead letter(s)" } else { "dead letter(s)" };
         for (aggregate, count) in &queue.waiting {
-            note(printable(&format!(
-                "{aggregate} is blocked in {} by {count} dead letter(s)",
-                queue.consumer
-            )));
+            note(printable(&format!("{aggregate} is blocked in {} by {count} {holders}", queue.consumer)));
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -103,6 +103,9 @@ impl QueueSelector {
         }
         let mut queues = Vec::new();
         for subscription in subscriptions {
+            if !databases.is_shop() {
+                operations::internal::refuse_foreign_inbox(&subscription, &kafka).await?;
+            }
             queues.push(Queue::open(&subscription, &kafka).await?);
         }
         if queues.is_empty() {

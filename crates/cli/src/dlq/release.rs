@@ -24,7 +24,8 @@ pub(crate) struct Args {
 pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> anyhow::Result<ExitCode> {
     attribution.require_reason(dry_run)?;
     let mut released = 0;
-    for queue in selector.open().await?.iter().filter(|queue| queue.waiting.contains_key(&key)) {
+    let mut needs_redrive = false;
+    for queue in selector.open().await?.iter_mut().filter(|queue| queue.waiting.contains_key(&key)) {
         let expired = queue.expired(&key).await?;
         for position in &expired {
             if !dry_run {
@@ -36,9 +37,16 @@ pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> a
                 queue.consumer
             ));
         }
+
+        if !dry_run && !expired.is_empty() {
+            queue.import_successors(&key, attribution.decider()).await?;
+        }
+        needs_redrive |= !queue.is_receiver;
         released += expired.len();
     }
     anyhow::ensure!(released > 0, "{key} waits for no expired dead letter; see `brewctl dlq list`");
-    note(format_args!("to apply its remaining dead letters, run `brewctl dlq redrive --key {key}`"));
+    if needs_redrive {
+        note(format_args!("to apply its remaining dead letters, run `brewctl dlq redrive --key {key}`"));
+    }
     Ok(ExitCode::SUCCESS)
 }

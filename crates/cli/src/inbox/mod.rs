@@ -1,15 +1,39 @@
-//! `brewctl inbox`: the commands for the authors of consumers.
+//! `brewctl inbox`: the commands for the operators and authors of consumers.
 
+mod change;
+mod selector;
+mod status;
 mod verify;
 
 use std::process::ExitCode;
 
 use cli_common::selftest::consumer;
+use operations::{actions::Action, internal::Control};
 
 use crate::target::Target;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
+    /// Show each consumer's waiting events and gaps, and whether it is paused.
+    Status(status::Args),
+    /// Try failed events again now. The later events of their keys follow once they are applied.
+    Retry(change::Decision),
+    /// Give up on failed events permanently. The later events of their keys go ahead without them.
+    Skip(change::Decision),
+    /// Stop a receiver's deliveries. New events stay in Kafka.
+    Pause(change::Change),
+    /// Continue a paused receiver's deliveries.
+    Resume(change::Change),
+    /// Accept that records were lost before the consumer read them, so that the gap is no longer reported.
+    AcceptGap(change::Change),
+    /// Remove a consumer's registration and stored offsets, and keep its ids.
+    ///
+    /// Refuses while the group has members, or while events are waiting.
+    Retire(change::Change),
+    /// Turn a receiver's waiting events into dead letters, before a rollback to version 1.2.0.
+    ///
+    /// Stop every receiver of the consumer first. The keys stay held until `brewctl dlq` resolves the dead letters.
+    Export(change::Change),
     /// Test that a consumer, in any language, applies each event exactly once.
     ///
     /// Starts the command, and sends it duplicates, equal outbox ids from two outboxes and an unreadable record. Then
@@ -24,12 +48,20 @@ pub(crate) enum Command {
     },
     /// Find the events that a consumer group has passed, but that its inbox lacks, as after a restore.
     ///
-    /// Exits with 1 if any are missing. With --rewind, the group reads them again.
+    /// Exits with 1 if any are missing, or if there is a gap. With --rewind, the group reads the missing ones again.
     Verify(verify::Args),
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
+        Command::Status(args) => status::run(args).await,
+        Command::Retry(decision) => change::decide(decision, Action::Redrive).await,
+        Command::Skip(decision) => change::decide(decision, Action::Discard).await,
+        Command::Pause(args) => change::control(args, Control::Pause).await,
+        Command::Resume(args) => change::control(args, Control::Resume).await,
+        Command::AcceptGap(args) => change::control(args, Control::AcceptGap).await,
+        Command::Retire(args) => change::control(args, Control::Retire).await,
+        Command::Export(args) => change::export(args).await,
         Command::Selftest { target, args } => consumer::run_with(&args, || target.kafka(false)).await,
         Command::Verify(args) => verify::run(args).await,
     }

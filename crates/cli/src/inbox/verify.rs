@@ -12,7 +12,7 @@ use messaging::{Group, admin};
 use operations::{
     Database,
     dead_letters::{Subscription, TIMEOUT, consumed_topics},
-    internal::{ID_HEADERS, compare_inbox},
+    internal::{ID_HEADERS, compare_inbox, find_gaps},
     timestamp,
 };
 
@@ -52,8 +52,19 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let name = args.group.as_ref().unwrap_or(&args.of);
     let all_topics = Vec::from_iter(admin::topics(&kafka, TIMEOUT).await?.into_keys());
     let topics = consumed_topics(&kafka, name, &all_topics).await?;
-    ensure!(!topics.is_empty(), "the group {name} has committed no offsets; check --of and --group");
     let group = Group::new(&kafka, name)?;
+
+    let gaps = find_gaps(&client, &args.of, &group, name, &topics).await?;
+    let mut exit_code = ExitCode::SUCCESS;
+    if !gaps.is_empty() {
+        gaps.iter().for_each(|gap| line(printable(&format!("gap in {gap}"))));
+        line(
+            "Republish the lost events. Once the consumer has recorded a gap, `brewctl inbox accept-gap` clears it.",
+        );
+        exit_code = ExitCode::FAILURE;
+    }
+
+    ensure!(!topics.is_empty(), "the group {name} has committed no offsets; check --of and --group");
     let committed = group.committed(&topics).await?;
     let from = group.at_time(&topics, args.since.duration_since(UNIX_EPOCH)?.as_millis() as i64).await?;
 
@@ -80,6 +91,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         counts
             .iter()
             .for_each(|(event_type, count)| line(printable(&format!("  {count} of the type {event_type}"))));
+        if found.waiting > 0 {
+            line(format_args!("  {} waiting; see `brewctl inbox status`", found.waiting));
+        }
         if found.without_id > 0 {
             line(format_args!(
                 "warning: {} record(s) have no known id and were not checked; see --id-header",
@@ -89,7 +103,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         missing.append(&mut found.missing);
     }
     if missing.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(exit_code);
     }
     if !args.rewind {
         line("\nTo apply the missing events, stop the consumer, and run this command again with --rewind.");
@@ -103,5 +117,5 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let rewound = group.commit(committed.offsets.iter().chain(firsts).collect(), committed.metadata).await;
     rewound.context("stop every member of the group, and wait for its session timeout")?;
     line(format_args!("rewound {name}; start the consumer"));
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code)
 }

@@ -1,0 +1,143 @@
+//! The commands of `brewctl inbox` that change a consumer or its waiting events.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use cli_common::output::{line, note, printable};
+use operations::{
+    actions::{Action, Outcome},
+    internal::{
+        Control, WaitingSelection, control_consumer, control_in_database, decide_held_keys, decide_waiting,
+        export_waiting,
+    },
+};
+use serde_json::json;
+
+use super::selector::{Consumer, ConsumerSelector};
+use crate::{attribution::Attribution, target::Target};
+
+#[derive(clap::Args)]
+pub(crate) struct Change {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    selector: ConsumerSelector,
+    /// Show what would be done without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    attribution: Attribution,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Decision {
+    /// The ids of waiting events, as shown by `status`.
+    #[arg(required_unless_present_any = ["all", "key"], conflicts_with_all = ["all", "key"])]
+    ids: Vec<i64>,
+    /// Select the failed events of this key, but not the events behind them. Can be repeated.
+    #[arg(long, conflicts_with = "all")]
+    key: Vec<String>,
+    /// Select every failed event, but not the events behind them.
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    change: Change,
+}
+
+impl Change {
+    fn print(&self, effect: &str) {
+        let prefix = if self.dry_run { "dry run: " } else { "" };
+        line(format_args!("{prefix}{}", printable(effect)));
+    }
+}
+
+pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result<ExitCode> {
+    let Decision { ids, key, all, change } = decision;
+    if action == Action::Discard {
+        change.attribution.require_reason(change.dry_run)?;
+    }
+    let database = change.selector.database()?;
+    let Consumer { name, status } = change.selector.one().await?;
+    ensure!(
+        status.is_registered || status.waiting() > 0,
+        "{name} is not registered by inbox-receiver; resolve its dead letters with `brewctl dlq`"
+    );
+
+    let keys = (!key.is_empty()).then_some(key.as_slice());
+    let ids = (!all && keys.is_none()).then_some(ids.as_slice());
+    let selection = WaitingSelection { consumer: Some(&name), ids, keys };
+    let decider = change.attribution.decider();
+    let mut outcomes = decide_waiting(&database, selection, action, decider, change.dry_run).await?;
+
+    // Only this step needs Kafka. If it fails, the changes above are still printed.
+    let decide_dead_letters = async {
+        if ids.is_none() && status.keys_behind_dead_letters > 0 {
+            let kafka = change.target.kafka(false)?;
+            outcomes.extend(
+                decide_held_keys(&database, &kafka, &name, keys, action, decider, change.dry_run).await?,
+            );
+        }
+        anyhow::Ok(())
+    };
+    let decided = decide_dead_letters.await;
+
+    if change.json {
+        line(serde_json::to_string_pretty(&outcomes)?);
+    } else if outcomes.is_empty() {
+        note("no failed events match");
+    } else {
+        for Outcome { target, effect, .. } in &outcomes {
+            change.print(&format!("{}: {effect}", target.id));
+        }
+    }
+    decided.context("cannot resolve the dead letters of version 1.2.0")?;
+    Ok(if outcomes.iter().all(|outcome| outcome.changed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<ExitCode> {
+    if control == Control::AcceptGap {
+        change.attribution.require_reason(change.dry_run)?;
+    }
+    let database = change.selector.database()?;
+    // A consumer with its own Kafka client has no status, but can be retired.
+    let name = match &change.selector.of {
+        Some(name) => name.clone(),
+        None => change.selector.one().await?.name,
+    };
+
+    let decider = change.attribution.decider();
+    let effect = if control == Control::Retire {
+        let kafka = change.target.kafka(false)?;
+        control_consumer(&database, &kafka, &name, control, decider, change.dry_run).await?
+    } else {
+        control_in_database(&database, &name, control, decider, change.dry_run).await?
+    };
+
+    if change.json {
+        line(format_args!("{:#}", json!({ "consumer": name, "effect": effect })));
+    } else {
+        change.print(&effect);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn export(change: Change) -> anyhow::Result<ExitCode> {
+    let database = change.selector.database()?;
+    let name = change.selector.one().await?.name;
+    let kafka = change.target.kafka(false)?;
+
+    let exported =
+        export_waiting(&database, &kafka, &name, change.attribution.decider(), change.dry_run).await?;
+
+    if change.json {
+        line(format_args!("{:#}", json!({ "consumer": name, "exported": exported })));
+    } else {
+        change.print(&format!(
+            "{exported} waiting event(s) of {name} become dead letters. After the rollback, run `brewctl dlq redrive`."
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,133 @@
+//! `brewctl inbox status`.
+
+use std::{process::ExitCode, time::Duration};
+
+use cli_common::output::{field, line, note, printable, table};
+use comfy_table::ContentArrangement;
+use operations::{
+    Pool,
+    failures::{Cause, Failure},
+    internal::{ConsumerStatus, waiting_failures},
+};
+use serde::Serialize;
+
+use super::selector::ConsumerSelector;
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    selector: ConsumerSelector,
+    /// The maximum number of failed events to list for each consumer.
+    #[arg(long, default_value_t = 100)]
+    count: u32,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Report {
+    consumer: String,
+    #[serde(flatten)]
+    status: ConsumerStatus,
+    events: Vec<FailedEvent>,
+}
+
+#[derive(Serialize)]
+struct FailedEvent {
+    id: i64,
+    key: String,
+    state: &'static str,
+    attempts: usize,
+    error: String,
+    cause: Cause,
+    topic: String,
+    event_type: String,
+    stored_at: String,
+    blocks: i64,
+}
+
+impl FailedEvent {
+    fn new(failure: Failure) -> anyhow::Result<Self> {
+        Ok(Self {
+            id: failure.target.id.parse()?,
+            key: failure.aggregate_id,
+            state: failure.state,
+            attempts: failure.attempts,
+            error: failure.reason,
+            cause: failure.cause,
+            topic: failure.topic,
+            event_type: failure.event_type,
+            stored_at: failure.failed_at,
+            blocks: failure.blocks,
+        })
+    }
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let database = args.selector.database()?;
+    let mut pool = Pool::default();
+    let mut reports = Vec::new();
+    for (consumer, status) in args.selector.all().await? {
+        let failures = waiting_failures(&mut pool, &database, &consumer, args.count as usize).await?;
+        let events = failures.into_iter().map(FailedEvent::new).collect::<anyhow::Result<_>>()?;
+        reports.push(Report { consumer, status, events });
+    }
+
+    if args.json {
+        line(serde_json::to_string_pretty(&reports)?);
+    } else if reports.is_empty() {
+        note("no consumer is registered in this database");
+    } else {
+        reports.iter().for_each(show);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(Report { consumer, status, events }: &Report) {
+    let ConsumerStatus { parked, retrying, queued, bytes, keys_behind_dead_letters, .. } = *status;
+    let registration = if status.is_registered { "registered" } else { "not registered" };
+    field("consumer", consumer);
+    field("state", if status.is_paused { "paused" } else { registration });
+    field("topics", &status.topics.join(", "));
+    field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
+
+    if status.waiting() > 0 {
+        let age = Duration::from_secs(status.oldest_age_ms.max(0).unsigned_abs() / 1000);
+        field("oldest", &humantime::format_duration(age).to_string());
+    }
+    if keys_behind_dead_letters > 0 {
+        field(
+            "held keys",
+            &format!("{keys_behind_dead_letters} behind dead letters; see `brewctl dlq list`"),
+        );
+    }
+    status.gaps.iter().for_each(|gap| field("gap", gap));
+
+    if !events.is_empty() {
+        show_events(events);
+    }
+    if parked + retrying > events.len() as i64 {
+        note(format_args!("listed {} of {} failed events; see --count", events.len(), parked + retrying));
+    }
+    line("");
+}
+
+fn show_events(events: &[FailedEvent]) {
+    let mut table = table();
+    table.set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_header(["id", "topic", "key", "state", "attempts", "blocks", "error"]);
+
+    for event in events {
+        table.add_row([
+            event.id.to_string(),
+            printable(&event.topic),
+            printable(&event.key),
+            event.state.to_owned(),
+            event.attempts.to_string(),
+            event.blocks.to_string(),
+            printable(&event.error),
+        ]);
+    }
+    line(table);
+}
