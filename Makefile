@@ -219,7 +219,7 @@ test-compat: test-api test-rolling ## Check the library APIs, a rolling upgrade 
 test-api: ## Check only the library APIs (needs cargo-semver-checks)
 	@CARGO=$(CARGO) dev/compat/semver.sh
 
-test-rolling: build ## Check only the rolling upgrade and the rollback
+test-rolling: build $(VENV)/ready ## Check only the rolling upgrade and the rollback
 	@CARGO=$(CARGO) dev/compat/rolling.sh
 
 PARTS ?= archive install library crates chart

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs rolling.py on a temporary Postgres and Kafka. Build the current binaries first.
+# Upgrades the shop and a receiver on a temporary Postgres and Kafka. Build the current binaries first.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=dev/compat/baseline.sh
@@ -9,3 +9,6 @@ current=${BREW_CURRENT_BIN:-$TARGET/debug}
 build_baseline
 "$current/brew" local run --profile compat --fast -- \
     python3 dev/compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"
+BREW_BIN=$current BREW_BASELINE_BIN=$BASELINE_BIN "$current/brew" local run --profile compat --fast -- \
+    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. dev/system-tests/upgrade --numprocesses=3 \
+    --logs="$WORK/logs/receiver"

@@ -1,10 +1,11 @@
 """An application with an inbox, an outbox and a topic, and the handlers that a receiver can post to."""
 
 import json
+import re
 import ssl
 import sys
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -12,8 +13,9 @@ from threading import Thread
 from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
 
-from harness.installation import PROGRAMS, Installation, until
+from harness.installation import PROGRAMS, Installation, admin_page, until
 from harness.network import HOST, free_port
 from harness.processes import Process
 
@@ -24,6 +26,21 @@ COMMANDS = {
     "typescript": f"/usr/bin/env -C {HANDLERS}/node node --import tsx handle.ts",
     "java": f"/usr/bin/env java -cp {HANDLERS}/java/lib/* {HANDLERS}/java/Handle.java",
 }
+# With this status, the handler closes the connection without an answer.
+CRASH = 0
+
+
+def key_of(event: str) -> str:
+    return event.partition(":")[0] if ":" in event else event[0]
+
+
+def await_text(process: Process, path: str, text: str) -> None:
+    until(f"{text} in {path}", lambda: text in admin_page(process, path))
+
+
+def metric(process: Process, name: str, label: str = "") -> float | None:
+    found = re.search(rf"^{name}{{.*{label}.*}} (.+)$", admin_page(process, "/metrics"), re.MULTILINE)
+    return float(found[1]) if found else None
 
 
 @dataclass
@@ -44,6 +61,7 @@ class Application(Installation):
         self.run(f"brewctl topics --topic {self.name}")
         self.sql("create table ratings_seen (id text, n serial, at timestamptz default clock_timestamp())")
         self.producer = Producer({"bootstrap.servers": self.environment["KAFKA_BROKERS"], "linger.ms": 0})
+        self.admin = AdminClient({"bootstrap.servers": self.environment["KAFKA_BROKERS"]})
         self.requests: list[Request] = []
 
     def receiver(self) -> str:
@@ -59,10 +77,10 @@ class Application(Installation):
                      select customer, '{topic or self.name}', jsonb_build_object('id', n::text, 'customer', customer)
                        from generate_series({first}, {last}) n, concat('c', n % {keys}) customer""")
 
-    def send(self, *events: str) -> None:
-        """An event such as `a1` has that id and body, and the key `a`. All share one partition."""
+    def send(self, *events: str, partition: int = 0) -> None:
+        """An event such as `a1` has that id and body, and the key `a`. The key of `cup:1` is `cup`."""
         for event in events:
-            self.producer.produce(self.name, event, event[0], 0, headers=[("event-id", event)])
+            self.producer.produce(self.name, event, key_of(event), partition, headers=[("event-id", event)])
         self.producer.flush()
 
     def commit_offset(self, offset: int) -> None:
@@ -78,9 +96,14 @@ class Application(Installation):
             def do_POST(self) -> None:
                 request = Request(dict(self.headers), self.rfile.read(int(self.headers["content-length"])))
                 requests.append(request)
-                self.send_response(answer(request))
-                self.send_header("location", "/elsewhere")
-                self.end_headers()
+                status = answer(request)
+                if status == CRASH:
+                    return
+                with suppress(OSError):
+                    self.send_response(status)
+                    self.send_header("location", "/elsewhere")
+                    self.end_headers()
+                    self.wfile.write(b"out of milk" if status >= 400 else b"")
 
             def log_message(self, *_: Any) -> None:
                 pass
@@ -105,6 +128,23 @@ class Application(Installation):
 
     def stored_offsets(self) -> int:
         return int(self.sql("select coalesce(sum(next_offset), 0) from inbox_offsets"))
+
+    def await_offsets(self, count: int, seconds: float = 60) -> None:
+        until(f"the offsets to pass {count} records", lambda: self.stored_offsets() >= count, seconds)
+
+    def waiting(self, condition: str = "true") -> int:
+        return int(self.sql(f"select count(*) from inbox_waiting where {condition}"))
+
+    def status(self) -> Any:
+        return json.loads(self.try_run(f"brewctl inbox status --json --of {self.name}").stdout)[0]
+
+    def assignments(self) -> list[int]:
+        """The number of partitions of each member of the group."""
+        group = self.admin.describe_consumer_groups([self.name])[self.name].result()
+        return [len(member.assignment.topic_partitions) for member in group.members]
+
+    def doctor(self, status: int = 0) -> str:
+        return self.run(f"{self.receiver()} doctor", status)
 
     def dead_letters(self) -> list[str]:
         return [letter["why"] for letter in json.loads(self.run(f"brewctl dlq list --json --of {self.name}"))]

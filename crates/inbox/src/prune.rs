@@ -177,7 +177,8 @@ pub async fn prune(
 /// Uses no named statement, so that it works behind any pooler.
 async fn delete_chunk(pool: &sqlx::PgPool, consumer: &str, age_ms: i64, rows: u32) -> sqlx::Result<u64> {
     let mut tx = pool.begin_with("begin isolation level read committed").await?;
-    let can_read_waiting: bool = sqlx::query_scalar(CAN_READ_WAITING).persistent(false).fetch_one(&mut *tx).await?;
+    let can_read_waiting: bool =
+        sqlx::query_scalar(CAN_READ_WAITING).persistent(false).fetch_one(&mut *tx).await?;
 
     let condition = if can_read_waiting { IS_NOT_WAITING } else { "true" };
     let sql = sqlx::AssertSqlSafe(include_str!("../sql/prune.sql").replace(":is_not_waiting", condition));

@@ -131,7 +131,10 @@ async fn promote(session: Session<'_>, keys: &[Row]) -> Result<(), Error> {
     let partitions: Vec<i32> = keys.iter().map(|key| key.try_get("partition")).collect::<Result<_, _>>()?;
     let names: Vec<&str> = keys.iter().map(|key| key.try_get("aggregate_id")).collect::<Result<_, _>>()?;
     session
-        .query(&PROMOTE, &[(&topics, Type::TEXT_ARRAY), (&partitions, Type::INT4_ARRAY), (&names, Type::TEXT_ARRAY)])
+        .query(
+            &PROMOTE,
+            &[(&topics, Type::TEXT_ARRAY), (&partitions, Type::INT4_ARRAY), (&names, Type::TEXT_ARRAY)],
+        )
         .await
         .map(drop)
 }

@@ -46,7 +46,11 @@ pub struct PartitionLog {
 impl Group {
     /// Returns the state of each partition of `topic` that has a leader.
     #[doc(hidden)]
-    pub async fn survey(&self, topic: &str, unix_ms: Option<i64>) -> Result<BTreeMap<TopicPartition, PartitionLog>, Error> {
+    pub async fn survey(
+        &self,
+        topic: &str,
+        unix_ms: Option<i64>,
+    ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Error> {
         let topic = topic.to_owned();
         let run = move |client: &Plain| {
             // Connection errors would pile up in the client's event queue.
@@ -57,7 +61,11 @@ impl Group {
     }
 }
 
-fn survey(client: &Plain, topic: &str, unix_ms: Option<i64>) -> KafkaResult<BTreeMap<TopicPartition, PartitionLog>> {
+fn survey(
+    client: &Plain,
+    topic: &str,
+    unix_ms: Option<i64>,
+) -> KafkaResult<BTreeMap<TopicPartition, PartitionLog>> {
     let metadata = client.fetch_metadata(Some(topic), TIMEOUT)?;
     let partitions = Vec::from_iter(metadata.topics().iter().flat_map(|topic| topic.partitions()));
     let topic_id = native::topic_id(client.client(), topic, TIMEOUT)?;
@@ -90,7 +98,9 @@ fn survey(client: &Plain, topic: &str, unix_ms: Option<i64>) -> KafkaResult<BTre
             partitions: partitions.len() as i32,
             start: offset_in(&starts).filter(|offset| *offset >= 0)?,
             end,
-            at_time: Some(offset_in(at_time.as_ref().unwrap_or(&starts))?).filter(|at| *at >= 0).unwrap_or(end),
+            at_time: Some(offset_in(at_time.as_ref().unwrap_or(&starts))?)
+                .filter(|at| *at >= 0)
+                .unwrap_or(end),
             committed: match offset_in(&committed)? {
                 ..0 => GroupOffset::Missing,
                 offset if is_tracked => GroupOffset::Tracked(offset),

@@ -5,7 +5,11 @@ use std::{borrow::Borrow, collections::BTreeMap, ops::Deref};
 use events::{Place, internal::RawRecord};
 use rdkafka::{Message, message::BorrowedMessage};
 
-use crate::{Headers, Received, headers::Exact, raw_headers::{self, RawHeader}};
+use crate::{
+    Headers, Received,
+    headers::Exact,
+    raw_headers::{self, RawHeader},
+};
 
 /// A record, and how it differs from its [`Received`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,9 +72,15 @@ impl Verbatim {
     pub(crate) fn from_message(message: &BorrowedMessage<'_>) -> Self {
         let headers = message.headers().into_iter().flat_map(raw_headers::iter);
         let (header_names, header_values) = headers.map(|header| (header.name, header.value)).unzip();
-        let place =
-            Place { topic: message.topic().to_owned(), partition: message.partition(), offset: message.offset() };
-        Self::from_raw(place, RawRecord { key: message.key(), value: message.payload(), header_names, header_values })
+        let place = Place {
+            topic: message.topic().to_owned(),
+            partition: message.partition(),
+            offset: message.offset(),
+        };
+        Self::from_raw(
+            place,
+            RawRecord { key: message.key(), value: message.payload(), header_names, header_values },
+        )
     }
 
     /// Copies the record that was read at `place`.
@@ -83,7 +93,9 @@ impl Verbatim {
         };
 
         let mut headers = Vec::with_capacity(record.header_names.len());
-        for (position, (raw_name, value)) in record.header_names.into_iter().zip(record.header_values).enumerate() {
+        for (position, (raw_name, value)) in
+            record.header_names.into_iter().zip(record.header_values).enumerate()
+        {
             let name = String::from_utf8_lossy(raw_name).into_owned();
             if name.as_bytes() != raw_name {
                 omissions.raw_names.insert(position, raw_name.to_owned());

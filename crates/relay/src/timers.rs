@@ -93,7 +93,7 @@ async fn fire_late(setup: &Config, late_timer: &Notify) -> Infallible {
     loop {
         late_timer.notified().await;
         match Box::pin(queue_for_locks(setup)).await {
-            Ok(()) => errors.clear(),
+            Ok(()) => _ = errors.clear(),
             Err(error) => report(setup, &error, &errors),
         }
         sleep(CHECK_INTERVAL).await;

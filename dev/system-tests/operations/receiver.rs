@@ -108,6 +108,23 @@ impl Application {
         until("the committed offset", async || (self.committed_offset().await >= offset).then_some(())).await;
     }
 
+    /// Waits until the offsets have reached `offset`, and no event waits.
+    pub async fn until_settled(&self, offset: i64) {
+        self.until_offset(offset).await;
+        let waiting = async || self.database.number("select count(*) from inbox_waiting").await;
+        until("the waiting events", async || (waiting().await == 0).then_some(())).await;
+    }
+
+    /// Makes the requests for `event` wait until the result is dropped, so that the offset cannot pass it.
+    async fn block(&self, event: &str) -> tokio_postgres::Client {
+        let client = self.database.client().await;
+        client
+            .batch_execute(&format!("begin; select inbox_accept('{}', '{event}')", self.consumer))
+            .await
+            .unwrap();
+        client
+    }
+
     /// Makes the handler answer `status` to the event with this body, and apply all others.
     pub fn answer(&self, body: &'static str, status: u16) {
         self.handler.set_behaviour(move |event| {
@@ -148,11 +165,11 @@ async fn rejected_event_becomes_a_dead_letter_and_holds_its_key_until_a_redrive(
     assert_eq!(app.posted(), ["a=1", "b=3"]);
     assert_eq!(app.applied().await, ["b=3"]);
     let reasons = listed(&app.database, "dlq list", "why").await;
-    assert!(reasons.len() == 2 && reasons[0].contains("422"), "{reasons:?}");
+    assert!(reasons.len() == 1 && reasons[0].contains("422"), "{reasons:?}");
 
     app.handler.set_behaviour(|_| Behaviour::Apply);
     brewctl(&app.database, "dlq redrive --all").await.unwrap();
-    app.until_offset(5).await;
+    app.until_settled(4).await;
     assert_eq!(app.applied().await, ["a=1", "a=2", "b=3"]);
 }
 
@@ -170,6 +187,10 @@ async fn dlq_release_unblocks_a_key_only_after_its_dead_letter_has_expired() {
 
     let dead_letters = events::topic::dead_letter(&app.topic, &app.consumer);
     admin::delete_records(&app.kafka, &dead_letters, 0, 1).await.unwrap();
+    brewctl(&app.database, release).await.expect_err("a waiting event does not expire");
+
+    // A 1.2.0 receiver leaves only the hold.
+    app.database.execute("delete from inbox_waiting").await;
     brewctl(&app.database, release).await.unwrap();
     app.send(&["a=3"]).await;
     app.until_offset(3).await;
@@ -177,7 +198,7 @@ async fn dlq_release_unblocks_a_key_only_after_its_dead_letter_has_expired() {
 }
 
 #[tokio::test]
-async fn success_status_without_proof_stops_the_key_and_the_offset() {
+async fn success_status_without_proof_parks_the_event_and_holds_its_key() {
     let app = Application::new().await;
     app.answer("2", 204);
     app.send(&["a=1", "a=2", "a=3", "b=4"]).await;
@@ -188,13 +209,13 @@ async fn success_status_without_proof_stops_the_key_and_the_offset() {
         http_get(&app.admin, "/readyz").await.filter(|response| response.contains("no_proof"))
     })
     .await;
-    app.until_offset(1).await;
+    app.until_offset(4).await;
     assert_eq!(app.posted(), ["a=1", "a=2", "a=2", "b=4"]);
-    assert_eq!((app.stored_offset().await, app.committed_offset().await), (1, 1));
+    assert_eq!(app.database.number("select count(*) from inbox_waiting").await, 2);
 
     // Once the id is in the inbox, the key continues without a third request.
     app.database.execute(&format!("select inbox_accept('{}', 'a=2')", app.consumer)).await;
-    app.until_offset(4).await;
+    app.until_settled(4).await;
     assert_eq!(app.posted(), ["a=1", "a=2", "a=2", "a=3", "b=4"]);
 }
 
@@ -202,14 +223,14 @@ async fn success_status_without_proof_stops_the_key_and_the_offset() {
 #[tokio::test]
 async fn event_that_loses_its_proof_before_the_offset_passes_is_posted_again() {
     let app = Application::new().await;
-    app.answer("1", 503);
+    let blocker = app.block("a=1").await;
     app.send(&["a=1", "a=2", "b=3", "b=4"]).await;
     let _receiver = app.start_receiver(&[]);
 
-    // The retries of a=1 hold the offset back. The receiver posts b=4 only after it has seen the proof of b=3.
+    // The receiver posts b=4 only after it has seen the proof of b=3.
     until("the events of key b", async || (app.applied().await == ["b=3", "b=4"]).then_some(())).await;
     app.lose("b=3").await;
-    app.handler.set_behaviour(|_| Behaviour::Apply);
+    drop(blocker);
 
     app.until_offset(4).await;
     assert_eq!(app.applied().await, ["a=1", "a=2", "b=4", "b=3"]);
@@ -222,8 +243,8 @@ async fn key_keeps_its_order_when_a_backend_crash_loses_an_asynchronous_commit()
     let until_applied = async |event: &str| {
         until(event, async || app.applied().await.into_iter().find(|applied| applied == event)).await
     };
-    // The retries of b=0 hold the offset back, so the stored offset cannot reveal the loss.
-    app.answer("0", 503);
+    // The request for b=0 holds the offset back, so the stored offset cannot reveal the loss.
+    app.handler.set_behaviour(|event| if event.body == "0" { Behaviour::Hang } else { Behaviour::Apply });
     app.send(&["b=0", "a=1"]).await;
     let receiver = app.start_receiver(&[]);
     until_applied("a=1").await;

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from cloudevents.http import from_http
 
-from harness.application import COMMANDS, HANDLERS, Application, Request
+from harness.application import COMMANDS, HANDLERS, Application, Request, await_text
 from harness.credentials import Credentials
 from harness.installation import PROGRAMS, admin_page, page, until
 from harness.processes import Process
@@ -30,10 +30,6 @@ def first(app: Application) -> Application:
     return app
 
 
-def await_text(process: Process, path: str, text: str) -> None:
-    until(f"{text} in {path}", lambda: text in admin_page(process, path))
-
-
 def test_slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> None:
     """The application refuses connections, and then its proxy answers 502."""
     app.append(1, 300)
@@ -43,7 +39,7 @@ def test_slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> N
     is_back = Event()
     app.serve(lambda request: app.apply(request) if is_back.is_set() else 502)
     sleep(150)
-    assert "keeps failing" in admin_page(receiver, "/readyz")
+    assert "down or overloaded" in admin_page(receiver, "/readyz")
     is_back.set()
     app.await_applied(300)
     assert app.dead_letters() == []
@@ -143,7 +139,7 @@ def test_restore_is_replayed_before_the_next_event(app: Application) -> None:
     assert app.applied() == ["a1", "a2", "a3"]
 
 
-def test_success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> None:
+def test_success_without_an_id_in_the_inbox_parks_the_event(app: Application) -> None:
     def answer(request: Request) -> int:
         if request.body != b"a1":
             Timer(0.1, app.apply, [request]).start()
@@ -158,9 +154,9 @@ def test_success_without_an_id_in_the_inbox_advances_nothing(app: Application) -
     await_text(receiver, "/readyz", "unavailable")
     sleep(3)
     app.allow_connections()
-    assert "does not advance" in app.run(f"{app.receiver()} doctor", status=1)
+    assert "1 event(s) lack proof" in app.doctor(status=1)
     assert sorted(request.body for request in app.requests) == [b"a1", b"a1", b"b1"]
-    assert app.stored_offsets() == 0
+    assert (app.waiting(), app.dead_letters()) == (2, [])
     assert app.requests[-1].headers["ce-id"] in receiver.log_file.read_text()
     advice = admin_page(receiver, "/readyz")
     assert "undo nothing" in advice
@@ -188,7 +184,8 @@ def test_unproved_event_that_another_replica_applied_is_replayed(app: Applicatio
     await_text(first, "/readyz", "not in the inbox")
     first.freeze()
     second = app.start_receiver()
-    until("the offset", lambda: app.stored_offsets() == 1)
+    app.run("brewctl inbox retry --all")
+    until("the event", lambda: app.waiting() == 0)
     assert second.stop() == 0
     app.restore()
     first.thaw()
@@ -200,14 +197,12 @@ def test_dead_letter_holds_its_key_until_it_is_redriven(app: Application) -> Non
     statuses = {b"a1": 422, b"c1": 307}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
     app.send("a1", "a2", "c1")
-    receiver = app.start_receiver(handler__retry_for_ms="500")
-    await_text(receiver, "/readyz", "keeps failing")
-    until("the dead letters", lambda: app.stored_offsets() == 2)
+    app.start_receiver(handler__retry_for_ms="500")
     app.send("b1")
-    until("the third dead letter", lambda: app.stored_offsets() == 4)
+    until("the dead letters", lambda: app.waiting("is_parked") == 2)
     reasons = app.dead_letters()
-    assert "422" in reasons[0] and "waits behind" in reasons[1] and "307" in reasons[2], reasons
-    assert "hold back 2 key(s)" in app.run(f"{app.receiver()} doctor", status=1)
+    assert len(reasons) == 2 and "422" in reasons[0] and "307" in reasons[1], reasons
+    assert "2 event(s) are parked" in app.doctor(status=1)
     statuses.clear()
     app.run("brewctl dlq discard --key c --why test")
     app.run("brewctl dlq redrive --all")
@@ -220,22 +215,12 @@ def test_dead_letter_after_a_timeout_always_holds_its_key(app: Application) -> N
     statuses = {b"a1": 504, b"b1": 400}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
     app.send("a1", "a2")
-    receiver = app.start_receiver(handler__retry_for_ms="500", dead_letters_hold_keys="false")
-    await_text(receiver, "/readyz", "keeps failing")
+    app.start_receiver(handler__retry_for_ms="500", dead_letters_hold_keys="false")
+    until("the dead letter", lambda: app.waiting("is_parked"))
     app.send("b1", "b2")
-    until("the offset", lambda: app.stored_offsets() == 4)
+    app.await_offsets(4)
+    until("only a1, a2 and b1 to wait", lambda: app.waiting() == 3)
     assert app.applied() == ["b2"]
-
-
-def test_twenty_rejections_pause_delivery(app: Application) -> None:
-    is_fixed = Event()
-    app.serve(lambda request: app.apply(request) if is_fixed.is_set() else 415)
-    app.append(1, 100)
-    app.run("outbox-publisher --exit-when-drained")
-    await_text(app.start_receiver(), "/readyz", "paused")
-    is_fixed.set()
-    until("the offsets", lambda: app.stored_offsets() == 100)
-    assert (len(app.dead_letters()), len(app.applied())) == (20, 80)
 
 
 def test_requests_are_cloudevents_over_https_with_a_rotating_token(app: Application) -> None:

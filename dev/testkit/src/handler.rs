@@ -46,6 +46,8 @@ pub enum Behaviour {
     ApplyDuplicates,
     /// Answers with this status and writes nothing. `Answer(204)` claims success without calling `inbox_accept`.
     Answer(u16),
+    /// Never answers.
+    Hang,
 }
 
 type Rule = Box<dyn FnMut(&PostedEvent) -> Behaviour + Send>;
@@ -120,6 +122,9 @@ async fn handle(State(shared): State<Arc<Shared>>, headers: HeaderMap, body: Byt
 
     let behaviour = shared.choose_behaviour(&event);
     shared.requests.lock().unwrap().push(event.clone());
+    if behaviour == Behaviour::Hang {
+        return std::future::pending().await;
+    }
     if let Behaviour::Answer(status) = behaviour {
         return (StatusCode::from_u16(status).unwrap(), String::new());
     }

@@ -3,33 +3,39 @@
 use std::{fmt::Display, io::Write, time::Duration};
 
 use anyhow::{bail, ensure};
+use inbox::internal::{ConsumerStatus, Session, consumer_status};
 use messaging::{Group, admin, internal::has_records};
 use outbox::internal::{Finding, Level, Part, drift};
 use secrecy::ExposeSecret;
 use tokio_postgres::{Client, types::Type};
 
-use crate::{endpoint::Endpoint, settings::Settings};
+use crate::{endpoint::Endpoint, monitor::is_group_ahead, report, retention, settings::Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A running receiver must advance each partition that has unread records within this many seconds.
 const PROGRESS_SECONDS: u32 = 10;
 
 const MISSING_GRANTS: &str = "
-    select to_regclass('inbox_offsets') is not null as has_inbox,
-           (select string_agg(relnamespace::regnamespace::text, ', ') from pg_class where relname = 'inbox_offsets')
-               as schemas,
+    select to_regclass('inbox_waiting') is not null as has_inbox,
+           (select string_agg(relnamespace::regnamespace::text, ', ') from pg_class
+             where relname = 'inbox_offsets' and to_regclass('inbox_offsets') is null) as schemas,
            string_agg(format('grant %s on %I.%s to %I;', privilege, current_schema, name, current_user), ' ') as grants
       from (values ('processed_outbox_ids', case when $1 then 'select update delete' else 'select' end),
-                   ('inbox_offsets', 'select insert update'), ('dead_letter_waits', 'select insert delete'))
+                   ('inbox_offsets', 'select insert update'), ('dead_letter_waits', 'select insert delete'),
+                   ('inbox_waiting', 'select insert update delete'), ('inbox_consumers', 'select insert update'))
                wanted (name, privileges), string_to_table(privileges, ' ') privilege
      where not has_table_privilege(to_regclass(name), privilege)";
+
+const CHECKED_OFFSETS: &str = "
+    select topic, partition, greatest(next_offset, gap_end) as checked from inbox_offsets
+     where (consumer, consumer_group) = ($1, $1)";
 
 /// A failed check.
 #[derive(Debug, thiserror::Error)]
 #[error("{found}; fix: {fix}")]
-struct Problem {
+pub(crate) struct Problem {
     found: String,
-    fix: String,
+    pub(crate) fix: String,
 }
 
 fn problem(found: impl Display, fix: impl Display) -> anyhow::Error {
@@ -61,6 +67,16 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
     };
 
     let mut findings = vec![finding("handler", handler), finding("inbox", check_inbox(settings).await)];
+    if let Ok(client) = connect_to_inbox(settings).await {
+        let session = Session::new(&client, &settings.consumer);
+        match consumer_status(session).await {
+            Ok(status) => {
+                findings.push(finding("waiting events", check_waiting(&status, &settings.consumer)));
+                findings.push(finding("position", check_position(settings, session, &status).await));
+            }
+            Err(error) => findings.push(finding("waiting events", Err(error.into()))),
+        }
+    }
     for topic in settings.topics() {
         findings.push(finding(&topic, check_flow(settings, &topic).await));
     }
@@ -111,14 +127,63 @@ async fn check_inbox(settings: &Settings) -> anyhow::Result<Passed> {
     {
         bail!(problem(drift, &drift.fix));
     }
-    let held = "select count(distinct aggregate_id) from dead_letter_waits where consumer = $1";
-    let name = &settings.consumer;
-    let held: i64 = client.query_typed_one(held, &[(name, Type::TEXT)]).await?.try_get(0)?;
+    Ok(Passed::Fine("installed and granted"))
+}
+
+fn check_waiting(status: &ConsumerStatus, name: &str) -> anyhow::Result<Passed> {
+    let ConsumerStatus { parked, without_proof, keys_behind_dead_letters: held, .. } = *status;
+    let inspect = format!("brewctl inbox status --of {name}");
+    let waiting =
+        format!("{} event(s) wait, the oldest for {} s", status.waiting(), status.oldest_age_ms / 1000);
+
+    ensure!(
+        !status.is_paused,
+        problem("an operator has paused delivery", format!("brewctl inbox resume --of {name}"))
+    );
+    ensure!(
+        without_proof == 0,
+        problem(format!("{without_proof} event(s) lack proof"), report::NO_PROOF.advice)
+    );
+    ensure!(parked == 0, problem(format!("{parked} event(s) are parked"), inspect));
     ensure!(
         held == 0,
         problem(format!("dead letters hold back {held} key(s)"), format!("brewctl dlq list --of {name}"))
     );
-    Ok(Passed::Fine("installed and granted"))
+    ensure!(!status.has_old_event(), problem(waiting, inspect));
+    Ok(if status.waiting() == 0 { Passed::Fine("none") } else { Passed::Warning(waiting) })
+}
+
+async fn check_position(
+    settings: &Settings,
+    session: Session<'_>,
+    status: &ConsumerStatus,
+) -> anyhow::Result<Passed> {
+    let Settings { kafka, consumer, .. } = settings;
+    let accept = format!(
+        "republish the missing events, and then run: brewctl inbox accept-gap --of {consumer} --why REASON"
+    );
+    ensure!(status.gaps.is_empty(), problem(status.gaps.join("; "), accept));
+
+    let group = Group::new(kafka, consumer)?;
+    let starts = group.starts(&settings.topics()).await?;
+    for row in session.query(CHECKED_OFFSETS, &[]).await? {
+        let topic: &str = row.try_get("topic")?;
+        ensure!(
+            starts.get(topic, row.try_get("partition")?) <= row.try_get::<_, i64>("checked")?,
+            problem(
+                format!("Kafka has deleted unread records of {topic}"),
+                "start the receiver, which records the gap"
+            )
+        );
+    }
+
+    for _ in 0..PROGRESS_SECONDS {
+        if !is_group_ahead(&group, session, &settings.topics()).await? || !group.is_stable(consumer).await? {
+            return Ok(Passed::Fine("no gaps"));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Err(problem("the group's offsets stay ahead of this database's", report::OTHER_DATABASE.advice))
 }
 
 async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passed> {
@@ -148,13 +213,7 @@ async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passe
 }
 
 async fn check_retention(settings: &Settings) -> Passed {
-    let check = async {
-        anyhow::Ok(
-            settings
-                .inbox
-                .check(&messaging::retentions(&settings.kafka, &settings.topics(), TIMEOUT).await?)?,
-        )
-    };
+    let check = async { anyhow::Ok(settings.inbox.check(&retention::of_all_topics(settings).await?)?) };
     match check.await {
         Ok(()) => Passed::Fine("ids outlive their records"),
         Err(error) => Passed::Warning(format!("the inbox is not pruned: {error:#}")),

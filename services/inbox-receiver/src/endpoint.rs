@@ -1,6 +1,6 @@
 //! Sends requests to the application's handler, and classifies its answers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use credentials::{Credential, Source};
@@ -12,26 +12,13 @@ use reqwest::{
 use secrecy::{ExposeSecret, SecretString};
 use telemetry::internal::{read_limited, redact};
 
-use crate::settings;
+use crate::{
+    rules::retry::{Answer, Outcome},
+    settings,
+};
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 const REASON_CHARS: usize = 200;
-
-pub(crate) enum Answer {
-    Success,
-    /// The event can never be applied.
-    Rejected(String),
-    /// The application is down or overloaded.
-    Unavailable {
-        why: String,
-        retry_after: Duration,
-    },
-    /// If the request `may_commit`, the application may still be working on it.
-    Failed {
-        why: String,
-        may_commit: bool,
-    },
-}
 
 enum Token {
     None,
@@ -95,11 +82,13 @@ impl Endpoint {
     }
 
     pub(crate) async fn post(&self, headers: HeaderMap, body: Vec<u8>) -> Answer {
-        let unavailable = |why| Answer::Unavailable { why, retry_after: Duration::ZERO };
+        let started = Instant::now();
+        let answer = |outcome, text| Answer { outcome, text, took: started.elapsed() };
         let token = match self.token().await {
             Ok(token) => token,
-            Err(error) => return unavailable(error.to_string()),
+            Err(error) => return answer(Outcome::Unreachable, error.to_string()),
         };
+
         // Some servers need a length even for an empty body.
         let request = self
             .client
@@ -108,9 +97,12 @@ impl Endpoint {
             .header("content-length", body.len())
             .body(body);
         match Self::authorize(request, token.as_ref()).send().await.map_err(reqwest::Error::without_url) {
-            Ok(response) => classify(response, token.as_ref()).await,
-            Err(error) if error.is_connect() || error.is_builder() => unavailable(telemetry::chain(&error)),
-            Err(error) => Answer::Failed { why: telemetry::chain(&error), may_commit: true },
+            Ok(response) => answer(classify(&response), describe(response, token.as_ref()).await),
+            Err(error) if error.is_connect() || error.is_builder() => {
+                answer(Outcome::Unreachable, telemetry::chain(&error))
+            }
+            Err(error) if error.is_timeout() => answer(Outcome::TimedOut, telemetry::chain(&error)),
+            Err(error) => answer(Outcome::Disconnected, telemetry::chain(&error)),
         }
     }
 
@@ -130,25 +122,27 @@ impl Endpoint {
     }
 }
 
-async fn classify(mut response: Response, token: Option<&SecretString>) -> Answer {
-    // A connection can be used again only after its response is read.
-    let body = read_limited(&mut response).await;
-    let why = format!("the handler answered {}", response.status());
+fn classify(response: &Response) -> Outcome {
     match response.status().as_u16() {
-        200..300 => Answer::Success,
-        400 | 413 | 415 | 422 => {
-            let text = redact(&body, response.url(), token.map(ExposeSecret::expose_secret));
-            Answer::Rejected(format!("{why}: {:.REASON_CHARS$}", text.trim()))
-        }
+        200..300 => Outcome::Success,
+        400 | 413 | 415 | 422 => Outcome::Rejected,
         429 | 503 => {
             let seconds =
                 response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            Answer::Unavailable {
-                why,
+            Outcome::Overloaded {
                 retry_after: Duration::from_secs(seconds.unwrap_or(0)).min(MAX_RETRY_AFTER),
             }
         }
+        502 => Outcome::BadGateway,
         // With these, a proxy reports that it stopped waiting for the application.
-        status => Answer::Failed { why, may_commit: matches!(status, 408 | 502 | 504) },
+        408 | 504 => Outcome::TimedOut,
+        _ => Outcome::Failed,
     }
+}
+
+async fn describe(mut response: Response, token: Option<&SecretString>) -> String {
+    // A connection can be used again only after its response is read.
+    let body = read_limited(&mut response).await;
+    let text = redact(&body, response.url(), token.map(ExposeSecret::expose_secret));
+    format!("the handler answered {}: {:.REASON_CHARS$}", response.status(), text.trim())
 }

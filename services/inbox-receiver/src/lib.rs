@@ -1,17 +1,22 @@
 //! Reads Kafka and posts each event to an application, which applies it with `inbox_accept`.
 //!
 //! An HTTP status is not proof. An offset passes a record only when the event's id is in the application's inbox, or
-//! when its dead letter is acknowledged. Start with `delivery.rs`. This crate is a program, and has no supported API.
+//! when the event is stored there to wait. Start with `rules/mod.rs`. This program has no supported API.
 
-mod delivery;
+mod clients;
 mod doctor;
 mod endpoint;
-mod ledger;
+mod event;
+mod monitor;
+mod partitions;
+mod receiver;
+mod report;
 mod request;
-mod retry;
+mod retention;
+mod rules;
 mod serve;
 mod settings;
-mod stuck;
+mod store;
 
 use std::time::Duration;
 

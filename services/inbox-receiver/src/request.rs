@@ -1,5 +1,7 @@
 //! Builds a request's headers by the CloudEvents HTTP binding, in binary content mode.
 
+use std::collections::BTreeMap;
+
 use events::{Envelope, header};
 use messaging::internal::Verbatim;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
@@ -15,6 +17,9 @@ const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 const MAX_HEADER_BYTES: usize = 6000;
 const MAX_HEADERS: usize = 64;
 const MAX_ATTRIBUTE_BYTES: usize = 512;
+/// The receiver sets these attributes itself.
+const OWN_ATTRIBUTES: [&str; 9] =
+    ["specversion", "id", "source", "type", "subject", "time", "tombstone", "datacontenttype", "data"];
 
 #[derive(Default)]
 struct Headers {
@@ -75,10 +80,27 @@ pub(crate) fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
     for (name, value) in record.header_pairs() {
         headers.add_encoded(&format!("kafka-header-{}", percent_encode(name.as_bytes(), IN_NAME)), value);
     }
+    for (name, value) in other_attributes(record) {
+        headers.add_encoded(&format!("ce-{name}"), value);
+    }
     if headers.omitted > 0 {
         headers.map.insert("kafka-headers-omitted", headers.omitted.into());
     }
     headers.map
+}
+
+/// The record's `dataschema` and extensions, by their CloudEvents names.
+fn other_attributes(record: &Verbatim) -> BTreeMap<&str, &str> {
+    let is_valid = |name: &&str| {
+        !name.is_empty()
+            && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
+            && !OWN_ATTRIBUTES.contains(name)
+    };
+    let attribute = |(name, value)| {
+        let name = str::strip_prefix(name, "ce_").filter(is_valid)?;
+        Some((name, str::from_utf8(value).ok().filter(|text| !text.is_empty())?))
+    };
+    record.header_pairs().filter_map(attribute).collect()
 }
 
 fn content_type(record: &Verbatim) -> &str {

@@ -3,26 +3,29 @@
 use std::{sync::Arc, time::Duration};
 
 use brew_outbox::Consumer;
-use messaging::{Group, internal::consume_keyed};
+use messaging::Group;
 use runtime::{Health, Supervisor, poll_readiness, serve_admin};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{delivery::Receiver, doctor, endpoint::Endpoint, settings::Settings};
+use crate::{clients::Clients, doctor, monitor, receiver, report::Reporter, retention, settings::Settings};
 
 const START_RETRY_WAIT: Duration = Duration::from_secs(2);
 const START: &str = "start";
 
 pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
     let Settings { consumer: name, kafka, .. } = settings;
-    let endpoint = Endpoint::new(&settings.handler)?;
+    let clients = Clients::new(settings)?;
     let db = database::connect_for_lookups(&settings.database).await?;
     let topics = &*settings.topics().leak();
     let health = Health::default();
-    let receiver = Receiver::new(settings, endpoint, db.clone(), health.clone());
+    let sample = watch::Sender::default();
+    let mut reporter = Reporter::new(settings, health.clone(), sample.subscribe());
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
 
     let group = Arc::new(Group::new(kafka, name)?);
+    let monitored = Arc::clone(&group);
     let reach_kafka = move || {
         let group = Arc::clone(&group);
         async move {
@@ -36,7 +39,7 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
     tasks.spawn("kafka check", poll_readiness("kafka", health.clone(), shutdown.clone(), reach_kafka));
     let ping = database::pinger(db.clone(), &settings.database);
     tasks.spawn("database check", poll_readiness("database", health.clone(), shutdown.clone(), ping));
-    let retention = messaging::retention_fetcher(kafka, topics);
+    let retention = move || retention::of_all_topics(settings);
     tasks.spawn(
         "pruner",
         inbox::run_pruner(db.clone(), name, settings.inbox.clone(), retention, true, shutdown.clone()),
@@ -48,8 +51,8 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
             return Ok(());
         }
         tokio::select! {
-            result = consume_keyed(kafka, &consumer.options, &receiver, &shutdown) => result,
-            never = receiver.ledger.answer_lookups(&receiver.requests) => match never {},
+            result = receiver::run(&clients, &consumer.options, &mut reporter, &shutdown) => result,
+            never = monitor::run(settings, &monitored, &health, sample) => match never {},
         }
     });
     Ok(tasks.run(Duration::from_millis(settings.drain_grace_ms)).await?)
@@ -64,6 +67,9 @@ async fn await_start(settings: &Settings, consumer: &Consumer, health: &Health) 
             anyhow::Ok(consumer.prepare_topics().await?)
         };
         let Err(error) = prepare.await else { break };
+        if let Some(problem) = error.downcast_ref::<doctor::Problem>() {
+            health.not_ready(START, format!("waiting for the inbox: {}", problem.fix));
+        }
         tracing::warn!("cannot start yet: {error:#}");
         tokio::time::sleep(START_RETRY_WAIT).await;
     }

@@ -1,13 +1,21 @@
 //! Loads and checks the settings. `config/default.toml` describes them.
 
-use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
+use std::{
+    net::SocketAddr,
+    num::{NonZeroU16, NonZeroU64},
+    path::PathBuf,
+    time::Duration,
+};
 
 use anyhow::{Context, ensure};
 use events::topic;
 use messaging::KafkaOptions;
 use secrecy::{ExposeSecret, SecretString};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::Value;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::rules::retry::Policy;
 
 const DEFAULTS: &str = include_str!("../config/default.toml");
 const MAX_TIMEOUT_MS: u64 = 240_000;
@@ -23,6 +31,9 @@ pub(crate) struct Flags {
     /// The URL of the handler.
     #[arg(long, global = true)]
     url: Option<String>,
+    /// Where a new consumer starts, such as 2026-03-01T12:00:00Z. By default, it reads all records.
+    #[arg(long, global = true, value_name = "TIME")]
+    start_from: Option<String>,
     /// A TOML file with settings.
     #[arg(long, global = true, env = "BREW_CONFIG")]
     config: Option<PathBuf>,
@@ -32,10 +43,14 @@ pub(crate) struct Flags {
 pub(crate) struct Settings {
     pub(crate) consumer: String,
     topics: String,
+    /// A Unix time in milliseconds.
+    #[serde(deserialize_with = "past_time")]
+    pub(crate) start_from: Option<i64>,
     pub(crate) id_header: String,
     pub(crate) dead_letters_hold_keys: bool,
     pub(crate) drain_grace_ms: u64,
     pub(crate) handler: Handler,
+    pub(crate) waiting: Limits,
     pub(crate) admin: Admin,
     pub(crate) database: database::Options,
     pub(crate) kafka: KafkaOptions,
@@ -48,11 +63,18 @@ pub(crate) struct Handler {
     pub(crate) url: SecretString,
     pub(crate) concurrency: NonZeroU16,
     pub(crate) timeout_ms: u64,
-    pub(crate) retry_for_ms: u64,
+    retry_for_ms: i64,
+    max_retry_delay_ms: NonZeroU64,
     pub(crate) token: SecretString,
     pub(crate) token_file: String,
     pub(crate) token_command: SecretString,
     pub(crate) ca_file: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Limits {
+    pub(crate) max_rows: NonZeroU64,
+    pub(crate) max_bytes: NonZeroU64,
 }
 
 #[derive(Deserialize)]
@@ -71,6 +93,7 @@ impl Flags {
         let overrides = [
             ("BREW__CONSUMER", self.consumer),
             ("BREW__TOPICS", Some(self.topic.join(",")).filter(|list| !list.is_empty())),
+            ("BREW__START_FROM", self.start_from),
             ("BREW__HANDLER__URL", self.url),
             ("BREW__DATABASE__URL", fallback("/database/url", "DATABASE_URL")),
             ("BREW__KAFKA__BROKERS", fallback("/kafka/brokers", "KAFKA_BROKERS")),
@@ -84,6 +107,18 @@ impl Flags {
 impl Settings {
     pub(crate) fn topics(&self) -> Vec<String> {
         self.topics.split(',').map(|name| name.trim().to_owned()).collect()
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        // A retrying event holds its key, which a user who lets dead letters pass does not want for long.
+        let usual_retry_for =
+            if self.dead_letters_hold_keys { Duration::from_hours(24) } else { Duration::from_mins(1) };
+        Policy {
+            concurrency: self.handler.concurrency.get().into(),
+            retry_for: self.handler.retry_for_ms.try_into().map_or(usual_retry_for, Duration::from_millis),
+            max_delay: Duration::from_millis(self.handler.max_retry_delay_ms.get()),
+            dead_letters_hold_keys: self.dead_letters_hold_keys,
+        }
     }
 
     pub(crate) fn validate(&self) -> anyhow::Result<()> {
@@ -101,6 +136,7 @@ impl Settings {
                 "--topic and --consumer are too long for the topic {dead_letters}"
             );
         }
+        ensure!(self.handler.retry_for_ms >= -1, "handler.retry_for_ms must be -1 or more");
         ensure!(!self.id_header.is_empty(), "id_header must not be empty");
         ensure!(self.database.max_connections >= 2, "database.max_connections must be at least 2");
         ensure!(
@@ -109,4 +145,18 @@ impl Settings {
         );
         Ok(())
     }
+}
+
+/// An age would mean a later time after each restart, and so skip events after a restore.
+fn past_time<'de, D: Deserializer<'de>>(setting: D) -> Result<Option<i64>, D::Error> {
+    let text = String::deserialize(setting)?;
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    let latest = OffsetDateTime::now_utc() + Duration::from_mins(1);
+    let time = OffsetDateTime::parse(&text, &Rfc3339).ok().filter(|time| *time <= latest);
+    let time = time
+        .ok_or_else(|| D::Error::custom("--start-from must be a past time, such as 2026-03-01T12:00:00Z"))?;
+    Ok(Some((time.unix_timestamp_nanos() / 1_000_000).max(0) as i64))
 }

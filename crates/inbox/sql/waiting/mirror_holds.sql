@@ -2,7 +2,8 @@
 -- receiver reads only that table. Returns the keys.
 with changed as (
     select consumer, topic, aggregate_id, partition, record_offset, holds_key from inbox_waiting
-     where id = any ($2) and (consumer = $1) is true and aggregate_id is not null),
+     where id = any ($2) and (consumer = $1) is true and aggregate_id is not null
+       for update),
 held as (
     insert into dead_letter_waits (consumer, topic, aggregate_id, partition, record_offset)
     select consumer, topic, aggregate_id, partition, record_offset from changed where holds_key

@@ -158,3 +158,23 @@ async fn pruner_deletes_nothing_until_the_retention_check_passes() {
     token.cancel();
     task.await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn both_pruners_keep_the_id_of_a_waiting_event() {
+    let database = testkit::database(migrations()).await;
+    let pool = database.pool().await;
+    let two_old_ids = "select inbox_accept('c', 'waits'), inbox_accept('c', 'other');
+                       update processed_outbox_ids set processed_at = now() - interval '1 year'";
+    database
+        .execute(
+            "insert into inbox_waiting (consumer, topic, partition, generation, record_offset, origin_offset, digest,
+                                        event_id, header_names, header_values, bytes, holds_key)
+             values ('c', 't', 0, 'epoch', 0, 0, '', inbox_event_uuid('waits'), '{}', '{}', 0, false)",
+        )
+        .await;
+
+    database.execute(two_old_ids).await;
+    assert_eq!(prune(&pool, "c", 7 * DAY, 10).await.unwrap(), 1);
+    database.execute(two_old_ids).await;
+    assert_eq!(database.number("select inbox_prune('c', '7 days')").await, 1);
+}

@@ -1,0 +1,201 @@
+"""Tests that the receiver checks its position, and that it works in unusual installations."""
+
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from time import sleep
+from urllib.parse import urlparse
+
+import pytest
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.cimpl import NewPartitions, NewTopic
+
+from harness.application import Application, await_text, metric
+from harness.installation import until
+from harness.network import HOST, free_port
+from harness.processes import Process
+
+
+def events(first: int, last: int) -> list[str]:
+    return [f"a{number}" for number in range(first, last + 1)]
+
+
+def consume_ten(app: Application) -> Process:
+    app.serve(lambda request: 422 if request.body == b"x1" else app.apply(request))
+    app.send(*events(1, 10))
+    receiver = app.start_receiver()
+    app.await_offsets(10)
+    return receiver
+
+
+def delete_before(app: Application, offset: int) -> None:
+    for result in app.admin.delete_records([TopicPartition(app.name, 0, offset)]).values():
+        result.result()
+
+
+@pytest.mark.parametrize("state", ["stopped", "paused"])
+def test_expired_records_are_a_gap_until_it_is_accepted(app: Application, state: str) -> None:
+    receiver = consume_ten(app)
+    if state == "stopped":
+        receiver.stop()
+    else:
+        app.run("brewctl inbox pause")
+        until("the pause", lambda: metric(receiver, "brew_consumer_paused"))
+        assert "paused" in app.doctor(status=1)
+    app.send(*events(11, 30))
+    delete_before(app, 20)
+    assert "deleted" in app.doctor(status=1)
+
+    if state == "stopped":
+        receiver.start()
+    else:
+        app.run("brewctl inbox resume")
+    app.await_offsets(30)
+    assert app.applied() == events(1, 10) + events(21, 30)
+    assert "10 to 19" in app.run(f"brewctl inbox verify --of {app.name}", status=1)
+    until("the alert's condition", lambda: metric(receiver, "brew_consumer_gaps"))
+
+    app.run("brewctl inbox accept-gap --why test")
+    app.doctor()
+
+
+def test_recreated_topic_is_read_from_its_start_behind_the_waiting_events(app: Application) -> None:
+    receiver = consume_ten(app)
+    app.send("x1", "x2")
+    app.await_offsets(12)
+
+    receiver.freeze()
+    app.admin.delete_topics([app.name])[app.name].result()
+    sleep(1)
+    app.admin.create_topics([NewTopic(app.name, 6)])[app.name].result()
+    app.producer = Producer({"bootstrap.servers": app.environment["KAFKA_BROKERS"], "enable.idempotence": True})
+    app.send("x3", *events(11, 30))
+    receiver.thaw()
+    app.await_applied(30)
+    assert "recreated" in app.doctor(status=1)
+
+    app.run("brewctl inbox skip --all --why test")
+    app.await_applied(32)
+    assert app.applied() == [*events(1, 30), "x2", "x3"]
+
+
+def test_database_replaces_expired_offsets_and_yields_to_a_reset(app: Application) -> None:
+    receiver = consume_ten(app)
+    receiver.stop()
+    app.sql("delete from processed_outbox_ids")
+    app.admin.delete_consumer_groups([app.name])[app.name].result()
+    app.send("a11")
+    receiver.start()
+    app.await_offsets(11)
+    assert app.applied() == events(1, 11)
+
+    receiver.stop()
+    app.commit_offset(9)
+    receiver.start()
+    app.await_applied(12)
+    assert app.applied() == [*events(1, 11), "a10"]
+
+
+def test_start_time_also_holds_after_a_restore(app: Application) -> None:
+    app.serve(app.apply)
+    app.send("a1")
+    app.back_up()
+    start = datetime.now(UTC).isoformat()
+    app.send("a2")
+    assert "--start-from" in app.run(f"{app.receiver()} --start-from 2h", status=1)
+
+    app.start(f"{app.receiver()} --start-from {start}")
+    app.await_offsets(2)
+    app.restore()
+    app.await_offsets(2)
+    assert [request.body for request in app.requests] == [b"a2", b"a2"]
+
+
+def test_pruning_respects_the_consumers_other_topics(app: Application) -> None:
+    archive = f"{app.name}.archive"
+    app.admin.create_topics([NewTopic(archive, 1, config={"retention.ms": "-1"})])[archive].result()
+    app.serve(app.apply)
+    app.producer.produce(archive, "a1", "a", headers=[("event-id", "a1")])
+    app.start(app.receiver().replace(f"--topic {app.name}", f"--topic {archive}"))
+    app.await_offsets(1)
+    app.sql("update processed_outbox_ids set processed_at = now() - interval '1 year'")
+
+    log = app.start_receiver(inbox__prune_every_ms="200").log_file
+    until("the pruner", lambda: "skipping inbox pruning" in log.read_text() or "pruned old" in log.read_text())
+    assert app.sql("select count(*) from processed_outbox_ids") == 1
+
+
+def test_second_database_with_the_same_consumer_is_reported(app: Application) -> None:
+    other = app.enter_context(Application(app.supervisor.logs))
+    other.name = app.name
+    receivers = []
+    for tenant in (app, other):
+        tenant.serve(tenant.apply)
+        receivers.append(tenant.start_receiver())
+    until("both members", lambda: app.assignments() == [3, 3])
+
+    for partition in range(6):
+        app.send(f"a{partition}:", partition=partition)
+    await_text(receivers[0], "/metrics", "other_database")
+    assert "another database" in other.doctor(status=1)
+
+
+def test_new_partition_is_read_and_a_marker_is_neither_lag_nor_gap(app: Application) -> None:
+    receiver = consume_ten(app)
+    app.admin.create_partitions([NewPartitions(app.name, 7)])[app.name].result()
+    app.producer = Producer({"bootstrap.servers": app.environment["KAFKA_BROKERS"], "transactional.id": app.name})
+    app.producer.init_transactions()
+    app.producer.begin_transaction()
+    app.send("a11")
+    app.send("b1", partition=6)
+    app.producer.commit_transaction()
+
+    app.await_applied(12)
+    app.await_offsets(14)
+    until("no lag", lambda: metric(receiver, "brew_consumer_lag_records") == 0)
+    delete_before(app, 12)
+    app.doctor()
+
+
+def test_receiver_works_behind_a_transaction_pooler(app: Application) -> None:
+    server = urlparse(app.url)
+    port = free_port()
+    folder = Path(app.enter_context(TemporaryDirectory()))
+    folder.chmod(0o755)
+    (folder / "pgbouncer.ini").write_text(f"""[databases]
+        * = host={server.hostname} port={server.port} user={server.username} password={server.password or "none"}
+        [pgbouncer]
+        listen_addr = {HOST}
+        listen_port = {port}
+        unix_socket_dir =
+        auth_type = any
+        pool_mode = transaction
+        server_reset_query_always = 1
+    """)
+    app.start(f"/usr/sbin/pgbouncer {'--user nobody' if os.geteuid() == 0 else ''} {folder}/pgbouncer.ini")
+
+    app.serve(lambda request: app.apply(request) if len(app.requests) > 3 else 500)
+    app.send(*events(1, 40))
+    pooled = app.url.replace(f":{server.port}/", f":{port}/")
+    receiver = app.start_receiver(database__url=pooled, inbox__prune_every_ms="500")
+    app.await_applied(40)
+    await_text(receiver, "/readyz", "200")
+
+    app.sql("update processed_outbox_ids set processed_at = now() - interval '1 year'")
+    until("the pruner", lambda: app.sql("select count(*) from processed_outbox_ids") == 0)
+    assert app.applied() == events(1, 40)
+
+
+def test_key_that_the_encoding_cannot_hold_stops_nothing(app: Application) -> None:
+    app.on_server(f"create database {app.name}_backup template template0 encoding 'WIN1252' locale 'C'")
+    app.restore()
+    app.run("outbox-publisher migrate --inbox --no-outbox")
+    app.sql("create table ratings_seen (id text, n serial)")
+
+    app.serve(lambda request: app.apply(request) if len(app.requests) > 3 else 500)
+    for event in events(1, 3):
+        app.producer.produce(app.name, event, "☕", headers=[("event-id", event)])
+    app.start_receiver()
+    app.await_applied(3)
+    assert app.applied() == events(1, 3)

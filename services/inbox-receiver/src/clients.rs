@@ -1,0 +1,140 @@
+//! The receiver's calls to the handler, the database and Kafka. Each returns a [`Done`] for the main loop.
+
+use std::{
+    collections::BTreeMap,
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use inbox::internal::{ID_IN_REASON, NO_ID_IN_REASON};
+use messaging::{
+    Ack, DeadLetters, Group,
+    internal::{count_retry, start_span},
+};
+use opentelemetry::{KeyValue, metrics::Histogram};
+use telemetry::{catalogue, internal::Repeats, metrics, spans};
+use tokio::{sync::Mutex, time::timeout};
+
+use crate::{
+    endpoint::Endpoint,
+    event::{Event, envelope},
+    partitions::Survey,
+    request,
+    rules::{
+        DeadLetter, Request,
+        retry::{Answer, Outcome},
+    },
+    settings::Settings,
+    store::{self, Finished, Job, Store},
+};
+
+static REQUESTS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::CONSUMER_BATCH));
+
+pub(crate) enum Done {
+    Answered(Request, Answer),
+    Database(Result<Finished, store::Error>),
+    DeadLettered(Vec<DeadLetter>, Vec<Option<Ack>>),
+    Surveyed(Survey),
+}
+
+pub(crate) struct Clients {
+    pub(crate) settings: &'static Settings,
+    endpoint: Endpoint,
+    store: Mutex<Option<Store>>,
+    dead_letters: Mutex<DeadLetters>,
+    group: Group,
+    failures: Repeats,
+}
+
+impl Clients {
+    pub(crate) fn new(settings: &'static Settings) -> anyhow::Result<Self> {
+        Ok(Self {
+            settings,
+            endpoint: Endpoint::new(&settings.handler)?,
+            store: Mutex::default(),
+            dead_letters: DeadLetters::new(&settings.kafka, &settings.consumer).into(),
+            group: Group::new(&settings.kafka, &settings.consumer)?,
+            failures: Repeats::default(),
+        })
+    }
+
+    pub(crate) async fn post(&self, request: Request) -> Done {
+        let consumer = self.settings.consumer.as_str();
+        let event = &request.ticket.event;
+        let answer = self.post_event(event).await;
+        REQUESTS.record(answer.took.as_secs_f64(), &[KeyValue::new("group", consumer)]);
+
+        if !matches!(answer.outcome, Outcome::Success | Outcome::Rejected) {
+            let reason = answer.outcome.failure().label();
+            count_retry(consumer, reason);
+            if let Some(times) = self.failures.count(reason) {
+                let event_id = event.id.map(tracing::field::display);
+                let place = event.record.place();
+                tracing::warn!(%place, event_id, key = event.key, why = answer.text, times, "failed to deliver an event; retrying");
+            }
+        }
+        Done::Answered(request, answer)
+    }
+
+    async fn post_event(&self, Event { record, .. }: &Event) -> Answer {
+        let mut envelope = match envelope(record, &self.settings.id_header) {
+            Ok(envelope) => envelope,
+            Err(error) => {
+                return Answer { outcome: Outcome::Rejected, text: error.to_string(), took: Duration::ZERO };
+            }
+        };
+
+        let span =
+            spans::enabled().then(|| start_span(&self.settings.consumer, &mut envelope, &record.place()));
+        let answer = self.endpoint.post(request::headers(record, &envelope), record.payload.clone()).await;
+        if let Some(span) = span.filter(|_| answer.outcome != Outcome::Success) {
+            spans::failed(&span, "handler");
+        }
+        answer
+    }
+
+    pub(crate) async fn run_job(&self, job: Job) -> Done {
+        let run = async {
+            let mut idle = self.store.lock().await;
+            let mut store = match idle.take() {
+                Some(store) => store,
+                None => Box::pin(Store::open(self.settings)).await?,
+            };
+            let finished = store.run(job).await?;
+            *idle = Some(store);
+            Ok(finished)
+        };
+        Done::Database(timeout(store::TIMEOUT, run).await.unwrap_or_else(|elapsed| Err(elapsed.into())))
+    }
+
+    pub(crate) async fn write_dead_letters(&self, letters: Vec<DeadLetter>) -> Done {
+        let mut records = Vec::new();
+        for DeadLetter { ticket, reason } in &letters {
+            // A discard stores the event's id, and `brewctl` does not know `id_header`.
+            let id = ticket.event.id.map_or(NO_ID_IN_REASON.to_owned(), |id| format!("{ID_IN_REASON}{id}"));
+            records.push((&ticket.event.record, format!("{reason}{id}")));
+        }
+
+        let acks = self.dead_letters.lock().await.write_once(records).await;
+        Done::DeadLettered(letters, acks)
+    }
+
+    /// A lookup by time reads the log, so only a survey for a new partition makes one.
+    pub(crate) async fn survey(&self, started_at: Instant, has_new_partition: bool) -> Done {
+        let time = self.settings.start_from.filter(|_| has_new_partition);
+        let topics = self.settings.topics();
+
+        let mut logs = BTreeMap::new();
+        for result in join_all(topics.iter().map(|topic| self.group.survey(topic, time))).await {
+            match result.map_err(|error| telemetry::chain(&error)) {
+                Ok(found) => logs.extend(found),
+                Err(error) if self.failures.count(&error).is_some() => {
+                    tracing::warn!(error, "failed to survey a topic")
+                }
+                Err(_) => {}
+            }
+        }
+        Done::Surveyed(Survey { started_at, logs })
+    }
+}

@@ -1,0 +1,62 @@
+//! A record on its way to the handler.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::{Arc, LazyLock},
+    time::SystemTime,
+};
+
+use events::{DecodeError, Envelope};
+use inbox::internal::waiting::key_text;
+use messaging::internal::{TopicPartition, Verbatim};
+use uuid::Uuid;
+
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// A partition that is assigned to this receiver.
+pub(crate) type Partition = Arc<TopicPartition>;
+
+/// A hash of a topic and a key. A collision only makes two keys wait for each other's requests.
+pub(crate) type KeyHash = u64;
+
+#[derive(Clone, Copy)]
+pub(crate) struct WaitingRow {
+    pub(crate) id: i64,
+    pub(crate) revision: i32,
+}
+
+pub(crate) struct Event {
+    pub(crate) record: Verbatim,
+    /// `None` if the record has no valid id.
+    pub(crate) id: Option<Uuid>,
+    /// `None` if the record's key is null.
+    pub(crate) key: Option<String>,
+    pub(crate) key_hash: KeyHash,
+    pub(crate) generation: SystemTime,
+    pub(crate) first_offset: i64,
+    /// `None` if the record comes from Kafka.
+    pub(crate) row: Option<WaitingRow>,
+}
+
+impl Event {
+    pub(crate) fn new(record: Verbatim, generation: SystemTime, id_header: &'static str) -> Self {
+        let first_offset = record.first_place().offset;
+        let key = (!record.omissions.has_null_key).then(|| key_text(&record.key, record.aggregate()));
+        // A record without a key has no order, so its position stands in for the key.
+        let position = key.is_none().then_some((record.partition, first_offset));
+
+        Self {
+            id: envelope(&record, id_header).ok().map(|envelope| envelope.event_id.0),
+            key_hash: HASHER.hash_one((&record.topic, &key, position)),
+            key,
+            generation,
+            first_offset,
+            row: None,
+            record,
+        }
+    }
+}
+
+pub(crate) fn envelope(record: &Verbatim, id_header: &'static str) -> Result<Envelope, DecodeError> {
+    inbox::envelope_by_event_id(id_header, |name| record.header(name), record.aggregate())
+}

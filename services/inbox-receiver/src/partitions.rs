@@ -1,0 +1,223 @@
+//! Follows the group's assignment, and checks the position in each partition.
+//!
+//! A new partition stays paused until Kafka's log has been **surveyed** and compared with the stored offset. It is then
+//! **active**. The other partitions keep flowing meanwhile.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+use messaging::internal::{GroupOffset, ManualMember, PartitionLog, TopicPartition, Verbatim};
+
+use crate::{
+    event::{Event, Partition},
+    rules::{Delivery, position::Gap},
+    store::{ActivePartition, NewPartition, Started},
+};
+
+pub(crate) struct Survey {
+    pub(crate) started_at: Instant,
+    pub(crate) logs: BTreeMap<TopicPartition, PartitionLog>,
+}
+
+pub(crate) struct Partitions<'a> {
+    member: &'a ManualMember,
+    assigned: BTreeMap<Partition, Assigned>,
+    rebalances: usize,
+    topic_ids: BTreeMap<String, u128>,
+    /// librdkafka keeps the old topic's offsets and leader epochs, so the member must be replaced.
+    pub(crate) has_recreated_topic: bool,
+}
+
+struct Assigned {
+    since: Instant,
+    /// The result of the latest survey that started after `since`.
+    log: Option<PartitionLog>,
+    /// `None` until the partition is active.
+    generation: Option<SystemTime>,
+    is_paused: bool,
+    truncated_at: Option<i64>,
+    unrecorded_gap: Option<Gap>,
+}
+
+impl Assigned {
+    fn new() -> Self {
+        Self {
+            since: Instant::now(),
+            log: None,
+            generation: None,
+            is_paused: false,
+            truncated_at: None,
+            unrecorded_gap: None,
+        }
+    }
+
+    fn deactivate(&mut self, name: &Partition, delivery: &mut Delivery) {
+        delivery.revoke(name);
+        *self = Self { is_paused: self.is_paused, truncated_at: self.truncated_at, ..Self::new() };
+    }
+
+    /// Compaction and transaction markers also leave offsets out, but they do not move the log's start.
+    fn check_gap(&mut self, next_offset: i64, log_start: Option<i64>) {
+        if let Some(end) = log_start.filter(|start| *start > next_offset) {
+            self.unrecorded_gap.get_or_insert(Gap::Deleted { start: next_offset, end });
+        }
+    }
+}
+
+impl<'a> Partitions<'a> {
+    pub(crate) fn new(member: &'a ManualMember) -> Self {
+        Self {
+            member,
+            assigned: BTreeMap::new(),
+            rebalances: 0,
+            topic_ids: BTreeMap::new(),
+            has_recreated_topic: false,
+        }
+    }
+
+    pub(crate) fn follow_rebalance(&mut self, delivery: &mut Delivery) {
+        if std::mem::replace(&mut self.rebalances, self.member.rebalances()) == self.rebalances {
+            return;
+        }
+        for (name, _) in self.assigned.extract_if(.., |name, _| !self.member.has_kept(name)) {
+            delivery.revoke(&name);
+        }
+        self.assigned
+            .extend(self.member.take_assigned().into_iter().map(|name| (Arc::new(name), Assigned::new())));
+    }
+
+    pub(crate) fn deactivate_all(&mut self, delivery: &mut Delivery) {
+        self.assigned.iter_mut().for_each(|(name, assigned)| assigned.deactivate(name, delivery));
+    }
+
+    pub(crate) fn receive(&mut self, record: Verbatim, delivery: &mut Delivery, id_header: &'static str) {
+        // The poll that returned this record may also have run a rebalance.
+        self.follow_rebalance(delivery);
+        let name = TopicPartition { topic: record.topic.clone(), partition: record.partition };
+        let Some(next_offset) = delivery.window(&name).map(|window| window.next_offset) else { return };
+        let Some((name, assigned)) = self.assigned.range_mut::<TopicPartition, _>(&name..=&name).next()
+        else {
+            return;
+        };
+        let Some(generation) = assigned.generation else { return };
+
+        if record.offset < next_offset {
+            assigned.truncated_at = Some(record.offset);
+            assigned.deactivate(name, delivery);
+            return;
+        }
+        if record.offset > next_offset {
+            assigned
+                .check_gap(next_offset, self.member.log_start(name).map(|start| start.min(record.offset)));
+        }
+        delivery.receive(name, Event::new(record, generation, id_header));
+    }
+
+    /// When each inactive partition was assigned or deactivated.
+    pub(crate) fn inactive_since(&self) -> impl Iterator<Item = Instant> {
+        self.assigned.values().filter(|assigned| assigned.generation.is_none()).map(|assigned| assigned.since)
+    }
+
+    pub(crate) fn surveyed(&mut self, survey: &Survey, delivery: &mut Delivery) {
+        for (name, log) in &survey.logs {
+            if let Some(id) = log.topic_id {
+                self.has_recreated_topic |= *self.topic_ids.entry(name.topic.clone()).or_insert(id) != id;
+            }
+        }
+        if self.has_recreated_topic {
+            self.deactivate_all(delivery);
+            return;
+        }
+
+        for (name, assigned) in
+            self.assigned.iter_mut().filter(|(_, assigned)| assigned.since <= survey.started_at)
+        {
+            let Some(&log) = survey.logs.get(name) else { continue };
+            assigned.log = Some(log);
+            if let Some(window) = delivery.window(name)
+                && !matches!(log.committed, GroupOffset::Tracked(offset) if offset <= window.stored_offset)
+            {
+                self.member.commit(name, window.stored_offset);
+            }
+        }
+    }
+
+    pub(crate) fn startable(&self) -> Vec<NewPartition> {
+        let inactive = self.assigned.iter().filter(|(_, assigned)| assigned.generation.is_none());
+        inactive
+            .filter_map(|(name, one)| {
+                Some(NewPartition { name: name.clone(), log: one.log?, truncated_at: one.truncated_at })
+            })
+            .collect()
+    }
+
+    pub(crate) fn activate(
+        &mut self,
+        Started { name, offset, generation }: Started,
+        delivery: &mut Delivery,
+    ) {
+        let Some(assigned) = self.assigned.get_mut(&name).filter(|assigned| assigned.log.is_some()) else {
+            return;
+        };
+        assigned.truncated_at = None;
+        if let Err(error) = self.member.seek(&name, offset) {
+            tracing::warn!(error = telemetry::chain(&error), "failed to start reading a partition; retrying");
+            assigned.deactivate(&name, delivery);
+            return;
+        }
+
+        assigned.generation = Some(generation);
+        self.member.commit(&name, offset);
+        delivery.assign(name, offset);
+    }
+
+    /// Passes trailing transaction markers, and returns the active partitions with the gaps that are to be recorded.
+    pub(crate) fn prepare_save(&mut self, delivery: &mut Delivery) -> Vec<ActivePartition> {
+        let positions = self.member.positions();
+        let stalled = self.member.take_stalled();
+        let mut active = Vec::new();
+        for (name, assigned) in &mut self.assigned {
+            if stalled.contains(name) {
+                assigned.deactivate(name, delivery);
+            }
+            let (Some(window), Some(log), Some(generation)) =
+                (delivery.window(name), assigned.log, assigned.generation)
+            else {
+                continue;
+            };
+
+            assigned.check_gap(window.next_offset, self.member.log_start(name).max(Some(log.start)));
+            delivery.skip_to(name, positions.get(&name.topic, name.partition));
+            let gap = assigned.unrecorded_gap.take();
+            active.push(ActivePartition { name: name.clone(), generation, topic_size: log.partitions, gap });
+        }
+        active
+    }
+
+    /// Pauses the inactive partitions and those that `must_wait` selects, and resumes the others.
+    pub(crate) fn pause(&mut self, must_wait: impl Fn(&Partition) -> bool) {
+        for (name, assigned) in &mut self.assigned {
+            let is_paused = assigned.generation.is_none() || must_wait(name);
+            if is_paused != assigned.is_paused && self.member.set_paused(name, is_paused).is_ok() {
+                assigned.is_paused = is_paused;
+            }
+        }
+    }
+
+    /// librdkafka's own figure stands still while a partition is paused.
+    pub(crate) fn lag(&self, topic: &str, delivery: &Delivery) -> i64 {
+        let lag_of = |(name, assigned): (&Partition, &Assigned)| {
+            let log = assigned.log.filter(|_| name.topic == topic)?;
+            let offset = match (delivery.window(name), log.committed) {
+                (Some(window), _) => window.stored_offset,
+                (None, GroupOffset::Tracked(offset) | GroupOffset::Reset(offset)) => offset,
+                (None, GroupOffset::Missing) => log.start,
+            };
+            Some((log.end - offset.max(log.start)).max(0))
+        };
+        self.assigned.iter().filter_map(lag_of).sum()
+    }
+}

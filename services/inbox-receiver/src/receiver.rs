@@ -1,0 +1,323 @@
+//! The main loop. It starts the work that [`Delivery`] asks for, and passes the results back. It waits in one place
+//! only, so a slow request or server delays nothing that does not depend on it.
+
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use messaging::{
+    ConsumerOptions, Error,
+    internal::{ManualMember, Verbatim},
+};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    clients::{Clients, Done},
+    event::Partition,
+    partitions::Partitions,
+    report::Reporter,
+    rules::{Delivery, retry::Priority},
+    store::{Finished, Job, Save},
+};
+
+const TICK: Duration = Duration::from_millis(50);
+const SAVE_INTERVAL: Duration = Duration::from_millis(250);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+const RECONNECT_WAIT: Duration = Duration::from_secs(1);
+/// While all slots are taken, checks and urgent changes wait this long for others. A query costs more than its rows.
+const LINGER: Duration = Duration::from_millis(10);
+/// A request is sent only if the database has answered this recently. No restore is that quick.
+const FRESH_FOR: Duration = Duration::from_millis(300);
+/// While its window is full, a member does not poll. After this time, it pauses its partitions and polls again, so that
+/// it takes part in rebalances. Pausing at once would discard the prefetched records.
+const PAUSE_AFTER: Duration = Duration::from_secs(1);
+/// After a freeze of this length, the positions are checked again before anything is posted.
+const FREEZE: Duration = Duration::from_secs(1);
+const RECORDS_PER_POLL: usize = 500;
+
+/// Receives until `shutdown`, or until a fatal error of librdkafka.
+pub(crate) async fn run(
+    clients: &Clients,
+    options: &ConsumerOptions,
+    reporter: &mut Reporter,
+    shutdown: &CancellationToken,
+) -> Result<(), Error> {
+    let mut next = Some(ManualMember::new(&clients.settings.kafka, options)?);
+    while let Some(member) = next {
+        Receiver::new(clients, &member, reporter).run(shutdown).await?;
+        next = member.replace(shutdown).await;
+    }
+    Ok(())
+}
+
+struct Receiver<'a> {
+    clients: &'a Clients,
+    member: &'a ManualMember,
+    reporter: &'a mut Reporter,
+    delivery: Delivery,
+    partitions: Partitions<'a>,
+
+    running: FuturesUnordered<BoxFuture<'a, Done>>,
+    requests: usize,
+    has_job: bool,
+    has_dead_letters: bool,
+    has_survey: bool,
+
+    woke_at: Instant,
+    had_room_at: Instant,
+    job_ended_at: Instant,
+    surveyed_at: Instant,
+    next_save: Instant,
+    /// `None` after a job has failed, and until the next save has shown whether delivery is paused.
+    permit: Option<Permit>,
+    was_last_job_a_save: bool,
+    is_stopping: bool,
+}
+
+/// What the latest save allows.
+struct Permit {
+    is_paused: bool,
+    full: Vec<Partition>,
+    /// The partitions that have started since then, and may be full too.
+    uncounted: Vec<Partition>,
+}
+
+impl<'a> Receiver<'a> {
+    fn new(clients: &'a Clients, member: &'a ManualMember, reporter: &'a mut Reporter) -> Self {
+        let now = Instant::now();
+        Self {
+            clients,
+            member,
+            reporter,
+            delivery: Delivery::new(clients.settings.policy()),
+            partitions: Partitions::new(member),
+            running: FuturesUnordered::new(),
+            requests: 0,
+            has_job: false,
+            has_dead_letters: false,
+            has_survey: false,
+            woke_at: now,
+            had_room_at: now,
+            job_ended_at: now,
+            surveyed_at: now,
+            next_save: now,
+            permit: None,
+            was_last_job_a_save: false,
+            is_stopping: false,
+        }
+    }
+
+    /// Returns at shutdown, or when the member must be replaced. Requests in flight finish first.
+    async fn run(mut self, shutdown: &CancellationToken) -> Result<(), Error> {
+        let mut outdated = pin!(self.member.until_outdated());
+        let mut timer = pin!(sleep(Duration::ZERO));
+        while !self.has_stopped() {
+            let now = Instant::now();
+            let wake_at = self.start_work(now).into();
+            if timer.is_elapsed() || wake_at < timer.deadline() {
+                timer.as_mut().reset(wake_at);
+            }
+
+            let can_poll =
+                !self.is_stopping && (!self.delivery.is_full() || now > self.had_room_at + PAUSE_AFTER);
+            tokio::select! {
+                record = self.member.receive(), if can_poll => self.receive(record?)?,
+                Some(done) = self.running.next() => {
+                    self.finish(done);
+                    while let Some(Some(done)) = self.running.next().now_or_never() {
+                        self.finish(done);
+                    }
+                }
+                () = &mut outdated, if !self.is_stopping => self.is_stopping = true,
+                () = &mut timer => {}
+            }
+            self.is_stopping |= shutdown.is_cancelled()
+                || self.partitions.has_recreated_topic
+                || self.member.is_denial_check_due();
+        }
+
+        if self.permit.is_some() {
+            let save = self.save_job();
+            let done = self.clients.run_job(save).await;
+            self.finish(done);
+        }
+        Ok(())
+    }
+
+    fn has_stopped(&self) -> bool {
+        let needs_database = self.permit.is_some() && (self.has_job || self.delivery.has_checks());
+        self.is_stopping && self.requests == 0 && !self.has_dead_letters && !needs_database
+    }
+
+    /// Takes the prefetched records too, so that they share a check.
+    fn receive(&mut self, mut next: Option<Verbatim>) -> Result<(), Error> {
+        for count in 1.. {
+            let Some(record) = next.take() else { break };
+            self.partitions.receive(record, &mut self.delivery, &self.clients.settings.id_header);
+            if count < RECORDS_PER_POLL && !self.delivery.is_full() {
+                next = self.member.receive().now_or_never().transpose()?.flatten();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the time by which it must be called again.
+    fn start_work(&mut self, now: Instant) -> Instant {
+        self.partitions.follow_rebalance(&mut self.delivery);
+        if now > std::mem::replace(&mut self.woke_at, now) + FREEZE {
+            self.partitions.deactivate_all(&mut self.delivery);
+        }
+        let delay_end = self.delivery.advance_time(now);
+
+        self.pause_partitions(now);
+        self.start_requests(now);
+        self.start_dead_letters();
+        self.start_survey(now);
+        if let Some(job) = self.next_job(now) {
+            self.has_job = true;
+            self.was_last_job_a_save = matches!(job, Job::Save(_));
+            self.running.push(self.clients.run_job(job).boxed());
+        }
+
+        let full = self.permit.as_ref().map_or(0, |permit| permit.full.len());
+        self.reporter.update(now, &mut self.delivery, &self.partitions, self.member, full);
+        delay_end.map_or(now + TICK, |end| end.min(now + TICK))
+    }
+
+    fn pause_partitions(&mut self, now: Instant) {
+        if !self.delivery.is_full() {
+            self.had_room_at = now;
+        }
+        let permit =
+            self.permit.as_ref().filter(|permit| !permit.is_paused && now <= self.had_room_at + PAUSE_AFTER);
+        self.partitions.pause(|name| {
+            permit.is_none_or(|permit| permit.full.contains(name) || permit.uncounted.contains(name))
+        });
+    }
+
+    fn start_requests(&mut self, now: Instant) {
+        let is_allowed = self.permit.as_ref().is_some_and(|permit| !permit.is_paused);
+        if !is_allowed || self.is_stopping || now > self.job_ended_at + FRESH_FOR {
+            return;
+        }
+        while let Some(request) = self.delivery.take_request(now) {
+            self.requests += 1;
+            self.running.push(self.clients.post(request).boxed());
+        }
+    }
+
+    fn start_dead_letters(&mut self) {
+        if self.has_dead_letters {
+            return;
+        }
+        let letters = self.delivery.take_dead_letters();
+        if !letters.is_empty() {
+            self.has_dead_letters = true;
+            self.running.push(self.clients.write_dead_letters(letters).boxed());
+        }
+    }
+
+    fn start_survey(&mut self, now: Instant) {
+        let newest = self.partitions.inactive_since().max();
+        if !self.has_survey && (newest > Some(self.surveyed_at) || now > self.surveyed_at + SURVEY_INTERVAL) {
+            self.has_survey = true;
+            self.surveyed_at = Instant::now();
+            self.running.push(self.clients.survey(self.surveyed_at, newest.is_some()).boxed());
+        }
+    }
+
+    fn next_job(&mut self, now: Instant) -> Option<Job> {
+        if self.has_job {
+            return None;
+        }
+        if now >= self.next_save {
+            return Some(self.save_job());
+        }
+        self.permit.as_ref()?;
+
+        let startable = self.partitions.startable();
+        if !startable.is_empty() {
+            return Some(Job::Start(startable));
+        }
+        if !self.delivery.has_free_slot() && now < self.job_ended_at + LINGER {
+            return None;
+        }
+        if self.delivery.has_urgent_changes() && !(self.was_last_job_a_save && self.delivery.has_checks()) {
+            return Some(self.save_job());
+        }
+        Some(self.delivery.take_checks()).filter(|tickets| !tickets.is_empty()).map(Job::Check)
+    }
+
+    fn save_job(&mut self) -> Job {
+        let partitions = self.partitions.prepare_save(&mut self.delivery);
+        let changes = self.delivery.take_changes();
+        self.reporter.log_unproved(&changes);
+
+        let room = Priority::ALL.map(|priority| self.delivery.room(priority));
+        let room = if self.is_stopping { Default::default() } else { room };
+        Job::Save(Box::new(Save { partitions, changes, loaded_rows: self.delivery.loaded_rows(), room }))
+    }
+
+    fn finish(&mut self, done: Done) {
+        let now = Instant::now();
+        self.partitions.follow_rebalance(&mut self.delivery);
+        match done {
+            Done::Answered(request, answer) => {
+                self.requests -= 1;
+                self.delivery.answered(request, answer, now);
+            }
+            Done::DeadLettered(letters, acks) => {
+                self.has_dead_letters = false;
+                letters
+                    .iter()
+                    .zip(acks)
+                    .for_each(|(letter, ack)| self.delivery.dead_lettered(&letter.ticket, ack));
+            }
+            Done::Surveyed(survey) => {
+                self.has_survey = false;
+                self.partitions.surveyed(&survey, &mut self.delivery);
+            }
+            Done::Database(Ok(finished)) => self.finish_job(finished, now),
+            Done::Database(Err(error)) => {
+                self.has_job = false;
+                self.permit = None;
+                self.next_save = now + RECONNECT_WAIT;
+                self.partitions.deactivate_all(&mut self.delivery);
+                self.reporter.database_failed(&error);
+            }
+        }
+    }
+
+    fn finish_job(&mut self, finished: Finished, now: Instant) {
+        self.has_job = false;
+        self.job_ended_at = now;
+        match finished {
+            Finished::Started(started) => {
+                self.next_save = now;
+                for partition in started {
+                    self.permit.iter_mut().for_each(|permit| permit.uncounted.push(partition.name.clone()));
+                    self.partitions.activate(partition, &mut self.delivery);
+                }
+            }
+            Finished::Checked { tickets, standings } => {
+                tickets
+                    .into_iter()
+                    .zip(standings)
+                    .for_each(|(ticket, standing)| self.delivery.checked(ticket, standing, now));
+            }
+            Finished::Saved(saved) => {
+                self.next_save = now + SAVE_INTERVAL;
+                self.permit =
+                    Some(Permit { is_paused: saved.is_paused, full: saved.full, uncounted: Vec::new() });
+                saved.due.into_iter().for_each(|run| self.delivery.load(run));
+                for (name, passed) in saved.offsets.iter().filter(|(_, passed)| !passed.is_empty()) {
+                    self.member.store_offset(name, passed.end);
+                }
+                self.reporter.saved(now);
+            }
+        }
+    }
+}

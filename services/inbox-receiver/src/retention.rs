@@ -1,0 +1,39 @@
+//! Finds the topics whose records the consumer's ids must outlive. Another receiver can read other topics under the
+//! same name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use inbox::internal::{Session, consumer_status};
+use messaging::Group;
+use secrecy::ExposeSecret;
+use tokio::time::timeout;
+
+use crate::{settings::Settings, store};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Database(#[from] store::Error),
+    #[error(transparent)]
+    Kafka(#[from] messaging::Error),
+}
+
+/// Leaves out a deleted topic, and fails for one that the ACLs hide.
+pub(crate) async fn of_all_topics(settings: &Settings) -> Result<BTreeMap<String, Option<u64>>, Error> {
+    let registered = registered_topics(settings).await?;
+    let existing = Group::new(&settings.kafka, &settings.consumer)?.ends(&registered).await?;
+
+    let topics: BTreeSet<String> =
+        existing.iter().map(|(topic, ..)| topic.to_owned()).chain(settings.topics()).collect();
+    Ok(messaging::retentions(&settings.kafka, &Vec::from_iter(topics), TIMEOUT).await?)
+}
+
+async fn registered_topics(settings: &Settings) -> Result<Vec<String>, store::Error> {
+    let client = outbox::internal::connect_for_command(settings.database.url.expose_secret()).await?;
+    Ok(timeout(store::TIMEOUT, consumer_status(Session::new(&client, &settings.consumer))).await??.topics)
+}

@@ -1,0 +1,74 @@
+//! Detects that the handler is down or overloaded, and paces the probes.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use super::retry::{Failure, MAX_OVERLOAD_DELAY, Outcome};
+use crate::event::KeyHash;
+
+/// With fewer refused keys, the events may be at fault.
+const OUTAGE_KEYS: usize = 3;
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the latest answers show about the handler.
+#[derive(Default)]
+pub(crate) struct HandlerState {
+    refused_keys: BTreeSet<KeyHash>,
+    outage: Option<Outage>,
+    /// Both count the answers since the last success.
+    pub(crate) rejections: usize,
+    pub(crate) failures: usize,
+}
+
+struct Outage {
+    since: Instant,
+    next_probe: Instant,
+}
+
+impl HandlerState {
+    /// The retries of stored events start no outage, or a few bad events would keep slowing all others.
+    pub(super) fn record(&mut self, outcome: Outcome, key: KeyHash, is_retry: bool, now: Instant) {
+        match outcome.failure() {
+            Failure::NoProof => *self = Self::default(),
+            Failure::Unavailable => self.record_refusal(outcome, (!is_retry).then_some(key), now),
+            Failure::Rejected => {
+                *self = Self { rejections: self.rejections + 1, failures: self.failures, ..Self::default() }
+            }
+            _ => *self = Self { rejections: self.rejections, failures: self.failures + 1, ..Self::default() },
+        }
+    }
+
+    fn record_refusal(&mut self, outcome: Outcome, key: Option<KeyHash>, now: Instant) {
+        self.refused_keys.extend(key);
+        if outcome == Outcome::Unreachable || self.refused_keys.len() >= OUTAGE_KEYS {
+            self.refused_keys.clear();
+            self.outage.get_or_insert(Outage { since: now, next_probe: now + MIN_PROBE_INTERVAL });
+        }
+        if let (Some(outage), Outcome::Overloaded { retry_after }) = (&mut self.outage, outcome) {
+            outage.next_probe = outage.next_probe.max(now + retry_after);
+        }
+    }
+
+    /// An outage also ends when no event is left to probe with.
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.outage.take_if(|outage| now > outage.next_probe + MAX_OVERLOAD_DELAY);
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        self.outage.is_some()
+    }
+
+    pub(super) fn allows_request(&self, now: Instant) -> bool {
+        self.outage.as_ref().is_none_or(|outage| outage.next_probe <= now)
+    }
+
+    pub(super) fn start_request(&mut self, now: Instant) {
+        if let Some(outage) = &mut self.outage {
+            outage.next_probe =
+                now + ((now - outage.since) / 4).clamp(MIN_PROBE_INTERVAL, MAX_PROBE_INTERVAL);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Decides where reading starts in a newly assigned partition.
+
+use messaging::internal::{GroupOffset, PartitionLog};
+
+/// A row of `inbox_offsets`.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredOffset {
+    pub(crate) offset: i64,
+    pub(crate) topic_id: Option<u128>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Start {
+    pub(crate) offset: i64,
+    pub(crate) gap: Option<Gap>,
+}
+
+/// Records that the consumer may never have read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Gap {
+    #[error("Kafka deleted the offsets {start} to {} before they were read", end - 1)]
+    Deleted { start: i64, end: i64 },
+    #[error("the topic was recreated, and the old one had been read up to offset {0}")]
+    Recreated(i64),
+    #[error("the log went back to offset {0}, so Kafka has lost records")]
+    Truncated(i64),
+}
+
+impl Gap {
+    /// Whether new records reuse the offsets of old ones.
+    pub(crate) fn starts_generation(self) -> bool {
+        !matches!(self, Self::Deleted { .. })
+    }
+}
+
+/// `truncated_at` is the offset of a record that arrived after a later one.
+pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_at: Option<i64>) -> Start {
+    let at = |offset: i64, gap| Start { offset: offset.max(log.start), gap };
+    let is_recreated =
+        |stored: &StoredOffset| stored.topic_id.zip(log.topic_id).is_some_and(|(old, new)| old != new);
+    let recreated = stored.filter(is_recreated).map(|stored| Gap::Recreated(stored.offset));
+    if let Some(offset) = truncated_at.filter(|_| recreated.is_none()) {
+        return at(offset, Some(Gap::Truncated(offset)));
+    }
+
+    // `brewctl inbox verify --rewind` lowers a tracked offset.
+    let committed = match log.committed {
+        GroupOffset::Reset(offset) => return at(offset, recreated),
+        GroupOffset::Tracked(offset) => offset,
+        GroupOffset::Missing => i64::MAX,
+    };
+    match stored {
+        Some(_) if recreated.is_some() => at(log.start, recreated),
+        Some(StoredOffset { offset, .. }) => at(
+            offset.min(committed),
+            (offset < log.start).then_some(Gap::Deleted { start: offset, end: log.start }),
+        ),
+        None => at(log.at_time.min(committed), None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use GroupOffset::{Missing, Reset, Tracked};
+
+    use super::*;
+
+    #[test]
+    fn start_depends_on_the_database_the_group_and_the_log() {
+        let stored = |offset, topic_id| Some(StoredOffset { offset, topic_id });
+        let deleted = Some(Gap::Deleted { start: 5, end: 10 });
+        for (case, stored, committed, offset, gap) in [
+            ("a new consumer", None, Missing, 30, None),
+            ("a restore without offsets", None, Tracked(40), 30, None),
+            ("a restore", stored(15, Some(1)), Tracked(40), 15, None),
+            ("expired offsets", stored(20, None), Missing, 20, None),
+            ("a late commit", stored(10, Some(1)), Tracked(5), 10, None),
+            ("a reset", stored(5, Some(1)), Reset(45), 45, None),
+            ("retention", stored(5, Some(1)), Tracked(5), 10, deleted),
+            ("a new topic", stored(20, Some(2)), Tracked(20), 10, Some(Gap::Recreated(20))),
+        ] {
+            let log =
+                PartitionLog { topic_id: Some(1), partitions: 1, start: 10, end: 50, at_time: 30, committed };
+            assert_eq!(start(stored, &log, None), Start { offset, gap }, "{case}");
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Runs the receiver's jobs in the application's database. They share one connection and never overlap, so each check
+//! sees all earlier changes.
+
+mod connection;
+mod usage;
+mod waiting;
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::LazyLock,
+    time::{Duration, SystemTime},
+};
+
+use inbox::internal::waiting::{delete, reconcile};
+use messaging::internal::PartitionLog;
+use tokio_postgres::{Row, types::Type};
+use uuid::Uuid;
+
+use crate::{
+    event::Partition,
+    rules::{
+        Changes, Run, Size, Standing, Ticket,
+        position::{self, Gap, Start, StoredOffset},
+        retry::Priority,
+    },
+    settings::Settings,
+};
+use connection::Connection;
+pub(crate) use connection::{Error, expand};
+use usage::Usage;
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+static CHECK: LazyLock<String> = LazyLock::new(|| expand(include_str!("../../sql/check.sql")));
+static ADVANCE: LazyLock<String> = LazyLock::new(|| expand(include_str!("../../sql/advance.sql")));
+const REGISTER: &str = "
+    insert into inbox_consumers as c (consumer, topics) values ($1, $2)
+        on conflict on constraint inbox_consumers_pkey
+        do update set topics = array(select distinct unnest(c.topics || $2) order by 1)";
+const LOCK_OFFSET: &str = "
+    select next_offset, topic_id from inbox_offsets
+     where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) for update";
+const RECORD_GAP: &str = "
+    update inbox_offsets set gap = left(concat_ws('; ', gap, $4), 1000), gap_end = coalesce($5, gap_end)
+     where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) and (gap_end < $5) is not false
+    returning gap";
+
+pub(crate) enum Job {
+    Start(Vec<NewPartition>),
+    Check(Vec<Ticket>),
+    Save(Box<Save>),
+}
+
+pub(crate) enum Finished {
+    Started(Vec<Started>),
+    Checked { tickets: Vec<Ticket>, standings: Vec<Standing> },
+    Saved(Saved),
+}
+
+pub(crate) struct NewPartition {
+    pub(crate) name: Partition,
+    pub(crate) log: PartitionLog,
+    pub(crate) truncated_at: Option<i64>,
+}
+
+pub(crate) struct Started {
+    pub(crate) name: Partition,
+    pub(crate) offset: i64,
+    pub(crate) generation: SystemTime,
+}
+
+/// Commits changes, and then loads due events.
+pub(crate) struct Save {
+    pub(crate) changes: Changes,
+    pub(crate) partitions: Vec<ActivePartition>,
+    pub(crate) loaded_rows: Vec<i64>,
+    pub(crate) room: [Size; Priority::ALL.len()],
+}
+
+pub(crate) struct ActivePartition {
+    pub(crate) name: Partition,
+    pub(crate) generation: SystemTime,
+    pub(crate) topic_size: i32,
+    pub(crate) gap: Option<Gap>,
+}
+
+pub(crate) struct Saved {
+    pub(crate) offsets: BTreeMap<Partition, Range<i64>>,
+    pub(crate) due: Vec<Run>,
+    pub(crate) full: Vec<Partition>,
+    pub(crate) is_paused: bool,
+}
+
+pub(crate) struct Store {
+    settings: &'static Settings,
+    connection: Connection,
+    usage: Usage,
+}
+
+impl Store {
+    /// Registers the consumer each time, because a restore can remove the registration.
+    pub(crate) async fn open(settings: &'static Settings) -> Result<Self, Error> {
+        let connection = Connection::open(settings).await?;
+        connection.session().query(REGISTER, &[(&settings.topics(), Type::TEXT_ARRAY)]).await?;
+        Ok(Self { settings, connection, usage: Usage::default() })
+    }
+
+    /// After an error, the store must be dropped.
+    pub(crate) async fn run(&mut self, job: Job) -> Result<Finished, Error> {
+        Ok(match job {
+            Job::Start(partitions) => Finished::Started(self.start(partitions).await?),
+            Job::Check(tickets) => Finished::Checked { standings: self.check(&tickets).await?, tickets },
+            Job::Save(save) => Finished::Saved(self.save(*save).await?),
+        })
+    }
+
+    async fn start(&mut self, partitions: Vec<NewPartition>) -> Result<Vec<Started>, Error> {
+        self.usage = Usage::default();
+        let session = self.connection.session();
+        let mut started = Vec::new();
+
+        self.connection.begin().await?;
+        for NewPartition { name, log, truncated_at } in partitions {
+            let rows = session
+                .query(LOCK_OFFSET, &[(&name.topic, Type::TEXT), (&name.partition, Type::INT4)])
+                .await?;
+            let Start { offset, gap } =
+                position::start(rows.first().map(stored_offset).transpose()?, &log, truncated_at);
+            let rows = session
+                .query(
+                    include_str!("../../sql/start.sql"),
+                    &[
+                        (&name.topic, Type::TEXT),
+                        (&name.partition, Type::INT4),
+                        (&offset, Type::INT8),
+                        (&log.topic_id.map(Uuid::from_u128), Type::UUID),
+                        (&gap.is_some_and(Gap::starts_generation), Type::BOOL),
+                    ],
+                )
+                .await?;
+            self.record_gap(&name, gap).await?;
+            started.push(Started { name, offset, generation: rows[0].try_get("generation")? });
+        }
+        self.connection.commit().await?;
+        Ok(started)
+    }
+
+    async fn record_gap(&self, name: &Partition, gap: Option<Gap>) -> Result<(), Error> {
+        let Some(gap) = gap else { return Ok(()) };
+        let end = if let Gap::Deleted { end, .. } = gap { Some(end) } else { None };
+        let recorded = self
+            .connection
+            .session()
+            .query(
+                RECORD_GAP,
+                &[
+                    (&name.topic, Type::TEXT),
+                    (&name.partition, Type::INT4),
+                    (&gap.to_string(), Type::TEXT),
+                    (&end, Type::INT8),
+                ],
+            )
+            .await?;
+
+        if !recorded.is_empty() {
+            tracing::error!(
+                topic = name.topic,
+                partition = name.partition,
+                "{gap}; see `brewctl inbox status`"
+            );
+        }
+        Ok(())
+    }
+
+    async fn check(&self, tickets: &[Ticket]) -> Result<Vec<Standing>, Error> {
+        let events = column(tickets, |ticket| &*ticket.event);
+        let rows = self
+            .connection
+            .session()
+            .query(
+                &CHECK,
+                &[
+                    (&column(&events, |event| event.id), Type::UUID_ARRAY),
+                    (&column(&events, |event| &event.record.topic), Type::TEXT_ARRAY),
+                    (&column(&events, |event| event.record.partition), Type::INT4_ARRAY),
+                    (&column(&events, |event| event.generation), Type::TIMESTAMPTZ_ARRAY),
+                    (&column(&events, |event| event.first_offset), Type::INT8_ARRAY),
+                    (&column(&events, |event| event.key.as_ref().map(String::as_bytes)), Type::BYTEA_ARRAY),
+                ],
+            )
+            .await?;
+
+        let mut standings = Vec::new();
+        for (event, row) in events.iter().zip(&rows) {
+            self.connection.check_incarnation(row)?;
+            standings.push(match event.row {
+                None if row.try_get("is_stored")? => Standing::Held,
+                _ if row.try_get("is_applied")? => Standing::Applied,
+                _ if row.try_get("is_held")? => Standing::Held,
+                _ => Standing::Open,
+            });
+        }
+        Ok(standings)
+    }
+
+    async fn save(&mut self, save: Save) -> Result<Saved, Error> {
+        let Changes { waiting, applied, .. } = &save.changes;
+        self.connection.begin().await?;
+        let written = waiting::write_all(self.connection.session(), waiting).await?;
+        self.connection.refresh_plans(written.len() > 100);
+
+        let session = self.connection.session();
+        reconcile(session, &written).await?;
+        let applied_rows = Vec::from_iter(applied.iter().filter_map(|event| Some(event.row?.id)));
+        delete(session, &applied_rows).await?;
+        for partition in &save.partitions {
+            self.record_gap(&partition.name, partition.gap).await?;
+        }
+        let state = self.advance(&save).await?;
+        self.connection.commit().await?;
+
+        let mut due = Vec::new();
+        for priority in state.try_get::<_, Vec<i32>>("due_priorities")? {
+            let priority = Priority::ALL[priority as usize];
+            due.extend(waiting::load(session, &save, priority, &self.settings.id_header).await?);
+        }
+        let full = self.usage.update(session, &save, &self.settings.waiting).await?;
+        Ok(Saved { offsets: save.changes.offsets, due, full, is_paused: state.try_get("is_paused")? })
+    }
+
+    /// Checks the ids again, because a restore can come between their check and this transaction.
+    async fn advance(&self, Save { changes, partitions, .. }: &Save) -> Result<Row, Error> {
+        let mut rows = self
+            .connection
+            .session()
+            .query(
+                &ADVANCE,
+                &[
+                    (&column(partitions, |one| &one.name.topic), Type::TEXT_ARRAY),
+                    (&column(partitions, |one| one.name.partition), Type::INT4_ARRAY),
+                    (&column(partitions, |one| one.generation), Type::TIMESTAMPTZ_ARRAY),
+                    (&column(partitions, |one| changes.offsets[&one.name].start), Type::INT8_ARRAY),
+                    (&column(partitions, |one| changes.offsets[&one.name].end), Type::INT8_ARRAY),
+                    (&changes.passed, Type::UUID_ARRAY),
+                    (&column(&changes.applied, |event| event.id), Type::UUID_ARRAY),
+                ],
+            )
+            .await?;
+
+        let state = rows.remove(0);
+        self.connection.check_incarnation(&state)?;
+        if state.try_get("is_intact")? { Ok(state) } else { Err(Error::Behind) }
+    }
+}
+
+fn stored_offset(row: &Row) -> Result<StoredOffset, Error> {
+    let topic_id: Option<Uuid> = row.try_get("topic_id")?;
+    Ok(StoredOffset { offset: row.try_get("next_offset")?, topic_id: topic_id.map(|id| id.as_u128()) })
+}
+
+fn column<'a, T, C>(items: &'a [T], cell: impl Fn(&'a T) -> C) -> Vec<C> {
+    items.iter().map(cell).collect()
+}
