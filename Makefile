@@ -130,8 +130,9 @@ bench: $(GO_POLLER) $(addsuffix /ready,$(BENCH_JARS)) ## Measure Brew and its pe
 	    $(addprefix --go-poller=,$(GO_POLLER)) $(addprefix --debezium-jars=,$(BENCH_JARS))
 
 bench-receiver: $(TARGET)/handlers/ready $(TARGET)/http-load ## Compare inbox-receiver with direct HTTP load (release build)
+bench-waiting: $(TARGET)/handlers/ready ## Measure inbox-receiver beside rejected, hanging and failing events (release build)
 bench-timers: ## Measure the lateness and the cost of timers (release build)
-bench-receiver bench-timers: bench-%: $(VENV)/ready
+bench-receiver bench-waiting bench-timers: bench-%: $(VENV)/ready
 	@$(RELEASE) && BREW_BIN=$(TARGET)/release BREW_POSTGRES=system $(TARGET)/release/brew local run --profile $@ -- \
 	    $(HARNESS_PYTHON) dev/bench/bench_$*.py $(TARGET)/$@
 $(TARGET)/http-load: dev/bench/http_load.go
