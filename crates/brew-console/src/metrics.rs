@@ -55,7 +55,7 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
             let sum =
                 |count: fn(&ConsumerStatus) -> i64| consumer.statuses.values().map(count).sum::<i64>() as f64;
             let is_paused = consumer.statuses.values().any(|status| status.is_paused);
-            set(catalogue::CONSUMER_WAITING, &[name, "parked"], sum(|status| status.parked))?;
+            set(catalogue::CONSUMER_WAITING, &[name, "parked"], sum(ConsumerStatus::needing_an_operator))?;
             set(catalogue::CONSUMER_WAITING, &[name, "retrying"], sum(|status| status.retrying))?;
             set(catalogue::CONSUMER_WAITING, &[name, "queued"], sum(|status| status.queued))?;
             set(catalogue::CONSUMER_OLDEST, &[name], oldest_ms as f64 / 1000.0)?;

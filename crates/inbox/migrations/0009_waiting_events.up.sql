@@ -153,6 +153,8 @@ begin
           join pg_class c on c.oid = name::regclass
           join aclexplode(coalesce(relacl, acldefault('r', relowner))) acl on privilege_type = has
          where acl.grantee <> (select relowner from pg_class where oid = 'inbox_waiting'::regclass)
+           -- An audit trail that is open to PUBLIC must not open the payloads too.
+           and (acl.grantee <> 0 or name <> 'dead_letter_decisions')
     loop
         execute command;
     end loop;

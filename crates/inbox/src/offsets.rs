@@ -49,8 +49,8 @@ pub async fn advance_offsets(
     rows.iter().map(place).collect()
 }
 
-/// Records that Kafka deleted the offsets from `first` up to but excluding `end` before they were read. Does nothing if
-/// the partition has no stored offset, or if the inbox lacks migration 0009.
+/// Reports the offsets from `first` up to but excluding `end` as deleted, unless the stored offset has passed them.
+/// A partition without a stored offset has no gap. An inbox without migration 0009 gets only a log line.
 pub async fn record_gap(
     tx: &impl ConnectionTrait,
     consumer: &str,
@@ -58,23 +58,29 @@ pub async fn record_gap(
     first: &Place,
     end: i64,
 ) -> Result<(), DbErr> {
-    let sql = "select from pg_attribute where attrelid = to_regclass('inbox_offsets') and attname = 'gap'";
-    if tx.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_none() {
-        return Ok(());
-    }
+    let statement = |sql: &str, gap: Option<String>| {
+        let values: [Value; 5] =
+            [consumer.into(), group.into(), first.topic.as_str().into(), first.partition.into(), end.into()];
+        Statement::from_sql_and_values(
+            DbBackend::Postgres,
+            sql,
+            values.into_iter().chain(gap.map(Value::from)),
+        )
+    };
 
-    let gap = format!("Kafka deleted the offsets {} to {} before they were read", first.offset, end - 1);
-    let sql = "update inbox_offsets set gap = $5, gap_end = $6
-                where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and gap_end < $6";
-    let values: [Value; 6] = [
-        consumer.into(),
-        group.into(),
-        first.topic.as_str().into(),
-        first.partition.into(),
-        gap.into(),
-        end.into(),
-    ];
-    tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await.map(drop)
+    let select = "select next_offset, to_jsonb(o) ? 'gap' as has_column from inbox_offsets o
+                   where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and next_offset < $5";
+    let Some(stored) = tx.query_one_raw(statement(select, None)).await? else { return Ok(()) };
+    let start = first.offset.max(stored.try_get("", "next_offset")?);
+    let gap = format!("Kafka deleted the offsets {start} to {} before they were read", end - 1);
+    tracing::error!(topic = first.topic, partition = first.partition, "{gap}");
+
+    if stored.try_get("", "has_column")? {
+        let update = "update inbox_offsets set gap = left(concat_ws('; ', gap, $6::text), 1000), gap_end = $5
+                       where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and gap_end < $5";
+        tx.execute_raw(statement(update, Some(gap))).await?;
+    }
+    Ok(())
 }
 
 /// Counts the partitions in which `consumer` has a gap that no operator has accepted.

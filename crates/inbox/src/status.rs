@@ -48,6 +48,12 @@ impl ConsumerStatus {
         self.parked + self.retrying + self.queued
     }
 
+    /// The parked events, and the keys that a receiver's dead letters of version 1.2.0 hold.
+    #[must_use]
+    pub fn needing_an_operator(&self) -> i64 {
+        self.parked + if self.is_registered { self.keys_behind_dead_letters } else { 0 }
+    }
+
     /// Whether an event has waited for longer than [`OLD_AFTER`].
     #[must_use]
     pub fn has_old_event(&self) -> bool {

@@ -74,6 +74,7 @@ const ROUTES: &[(&str, [u16; 6])] = &[
     ("GET /failures", [401, 401, 401, 403, 403, 200]),
     ("POST /failures/rows", [401, 401, 401, 403, 403, 303]),
     ("POST /failures/dead-letters", [401, 401, 401, 403, 403, 400]),
+    ("POST /failures/consumer", [401, 401, 401, 403, 403, 422]),
     ("POST /failures/outbox", [401, 401, 401, 403, 403, 303]),
     ("GET /metrics", [401, 401, 401, 403, 403, 200]),
     ("GET /timers", [401, 401, 401, 403, 403, 200]),

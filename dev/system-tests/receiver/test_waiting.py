@@ -6,7 +6,7 @@ from time import sleep
 import pytest
 
 from harness.application import CRASH, Application, Request, await_text, metric
-from harness.installation import admin_page, until
+from harness.installation import until
 from harness.stream import Stream
 
 STUCK = "brew_consumer_stuck_keys"
@@ -169,6 +169,19 @@ def test_full_partition_pauses_and_drops_nothing(app: Application, limit: str) -
     statuses.clear()
     app.await_applied(5)
     assert app.applied() == ["b1", "a1", "a2", "a3", "a4"]
+
+
+def test_event_is_not_posted_again_while_its_failure_cannot_be_stored(app: Application) -> None:
+    fail(app, {b"a1": 422})
+    app.sql("alter table inbox_waiting add constraint full_disk check (false)")
+    app.send("a1")
+    receiver = app.start_receiver()
+    until("three failed saves", lambda: (metric(receiver, "brew_consumer_retries_total", "database") or 0) >= 3)
+    await_text(receiver, "/readyz", "inbox: unavailable")
+
+    app.sql("alter table inbox_waiting drop constraint full_disk")
+    app.await_offsets(1)
+    assert (len(app.requests), app.waiting("is_parked")) == (1, 1)
 
 
 def test_waiting_record_is_posted_unchanged_with_its_attributes(app: Application) -> None:

@@ -110,7 +110,7 @@ pub(crate) async fn is_group_ahead(
 
 fn record_gauges(consumer: &str, status: &ConsumerStatus) {
     let group = KeyValue::new("group", consumer.to_owned());
-    let parked = status.parked + status.keys_behind_dead_letters;
+    let parked = status.needing_an_operator();
     for (state, count) in [("parked", parked), ("retrying", status.retrying), ("queued", status.queued)] {
         metrics::gauge(&catalogue::CONSUMER_WAITING)
             .record(count as f64, &[group.clone(), KeyValue::new("state", state)]);

@@ -38,6 +38,8 @@ struct Assigned {
     /// `None` until the partition is active.
     generation: Option<SystemTime>,
     is_paused: bool,
+    /// The offset that had been read before the current survey started.
+    known_end: i64,
     truncated_at: Option<i64>,
     unrecorded_gap: Option<Gap>,
 }
@@ -49,6 +51,7 @@ impl Assigned {
             log: None,
             generation: None,
             is_paused: false,
+            known_end: 0,
             truncated_at: None,
             unrecorded_gap: None,
         }
@@ -137,10 +140,19 @@ impl<'a> Partitions<'a> {
         {
             let Some(&log) = survey.logs.get(name) else { continue };
             assigned.log = Some(log);
-            if let Some(window) = delivery.window(name)
-                && !matches!(log.committed, GroupOffset::Tracked(offset) if offset <= window.stored_offset)
-            {
+            let Some(window) = delivery.window(name) else { continue };
+            if !matches!(log.committed, GroupOffset::Tracked(offset) if offset <= window.stored_offset) {
                 self.member.commit(name, window.stored_offset);
+            }
+
+            let has_shrunk = log.end < std::mem::replace(&mut assigned.known_end, window.next_offset);
+            if !assigned.is_paused {
+                // librdkafka can drop a resume that races with the start of fetching.
+                let _repeated_anyway = self.member.set_paused(name, false);
+            } else if has_shrunk {
+                // No fetch notices the truncation of a paused partition.
+                assigned.truncated_at = Some(log.start);
+                assigned.deactivate(name, delivery);
             }
         }
     }

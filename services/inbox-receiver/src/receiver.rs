@@ -284,6 +284,9 @@ impl<'a> Receiver<'a> {
             Done::Database(Err(error)) => {
                 self.has_job = false;
                 self.permit = None;
+                if self.was_last_job_a_save {
+                    self.delivery.changes_failed();
+                }
                 self.next_save = now + RECONNECT_WAIT;
                 self.partitions.deactivate_all(&mut self.delivery);
                 self.reporter.database_failed(&error);

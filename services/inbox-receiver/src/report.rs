@@ -48,7 +48,7 @@ pub(crate) const NO_PROOF: Reason = Reason {
         consumer's name and ce-id, in this database and schema; if the receiver has the wrong name or inbox, \
         correct that and undo nothing; otherwise stop every receiver, and then fix the handler; each stuck event \
         was posted at least twice, so undo all its effects if its id is still not in the inbox; \
-        then start the receivers, and run `brewctl inbox retry`",
+        then start the receivers, and run `brewctl inbox retry --all`",
 };
 const DEAD_LETTER: Reason =
     Reason { label: "dead_letter", advice: "a dead letter cannot be written; check its topic and the ACLs" };
@@ -59,7 +59,7 @@ const FULL: Reason = Reason {
 pub(crate) const OTHER_DATABASE: Reason = Reason {
     label: "other_database",
     advice: "another member of this group stores its offsets in another database, so each gets only some events; \
-        give each database its own consumer name",
+        stop that member, and follow KeysAreStuck in the runbook",
 };
 
 pub(crate) struct Reporter {
@@ -169,7 +169,6 @@ impl Reporter {
         for (reason, applies) in [
             (UNAVAILABLE, handler.is_down()),
             (NO_PROOF, status.without_proof > 0),
-            (DEAD_LETTER, status.without_dead_letter > 0),
             (FULL, full_partitions > 0),
         ] {
             self.set_problem(reason.label, applies.then_some(reason.advice));

@@ -31,7 +31,9 @@ pub(crate) const MAX_FAILURES: usize = MAX_TARGETS;
 /// Fails quickly if the tables are locked, so that each sample does not leave one more session waiting for the lock.
 const FAIL_IF_LOCKED: &str =
     "set local lock_timeout = '1s'; select from dead_letter_decisions, dead_letter_waits limit 0";
-const DECISIONS: &str = "select count(*) from dead_letter_decisions where topic = $1";
+const COUNTS: &str = "
+    select (select count(*) from dead_letter_decisions where topic = $1) as decisions,
+           (select count(distinct aggregate_id) from dead_letter_waits where consumer = $2) as held_keys";
 
 /// The failures of one outbox, one receiver or one dead letter topic.
 #[derive(Clone, Default, Serialize, ToSchema)]
@@ -52,6 +54,8 @@ struct Version {
     starts: Offsets,
     ends: Offsets,
     decisions: i64,
+    /// A dead letter can also be resolved by a late commit, which frees its key.
+    held_keys: i64,
 }
 
 #[derive(Default)]
@@ -83,10 +87,17 @@ impl Reader {
         }
         let inbox = self.pool.take(database).await?;
         inbox.batch_execute(FAIL_IF_LOCKED).await?;
-        let decisions = inbox.query_typed_one(DECISIONS, &[(&topic, Type::TEXT)]).await?.try_get(0)?;
+        let counts = inbox
+            .query_typed_one(COUNTS, &[(&topic, Type::TEXT), (&subscription.consumer, Type::TEXT)])
+            .await?;
         self.pool.give_back(database, inbox);
         let key = (topic, database.name.clone());
-        let version = Version { starts, ends, decisions };
+        let version = Version {
+            starts,
+            ends,
+            decisions: counts.try_get("decisions")?,
+            held_keys: counts.try_get("held_keys")?,
+        };
         let is_usable =
             |scan: &Scan| scan.result.peek().is_none_or(|result| result.is_ok() && scan.version == version);
         let scan = self.scans.remove(&key).filter(is_usable).unwrap_or_else(|| {

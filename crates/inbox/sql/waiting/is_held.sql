@@ -1,9 +1,11 @@
 -- Whether an unsettled predecessor holds back `event`, a row of the surrounding query about consumer $1.
 -- The subqueries have a LIMIT, because the planner could turn EXISTS into a hash of the whole table.
 coalesce(
-    (select true from inbox_waiting w
+    -- As a condition, the comparison of two columns would not end the index scan.
+    (select nullif((w.generation, w.record_offset) < (event.generation, event.record_offset), false)
+       from inbox_waiting w
       where (w.aggregate_id, w.partition, w.topic, w.consumer) = (event.aggregate_id, event.partition, event.topic, $1)
-        and w.holds_key and (w.generation, w.record_offset) < (event.generation, event.record_offset)
+        and w.holds_key
         and (select true from processed_outbox_ids p
               where (p.outbox_id, p.source, p.event_id) = (0, '', w.event_id) and (p.consumer = $1) is true) is null
       order by w.generation, w.record_offset limit 1),

@@ -322,7 +322,7 @@ impl Source {
     ) -> Vec<Step> {
         let mut steps = self.expected().steps_past(part);
         for step in &mut steps {
-            if !self.expected().is_untracked(&step.topic, step.partition) {
+            if !self.expected().is_reset(&step.topic, step.partition) {
                 let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
                 step.gap = step.find_gap(log_start, batch);
             }
@@ -356,12 +356,7 @@ impl Source {
 
     /// Updates the expected offsets after the database has committed the offset changes in `steps`.
     pub(super) fn stepped(&self, steps: &[Step]) {
-        for Step { topic, partition, to, gap, .. } in steps {
-            self.expected().set(topic, *partition, *to);
-            if let Some(offsets) = gap {
-                tracing::error!(%topic, partition, ?offsets, "Kafka deleted records before they were read");
-            }
-        }
+        steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
     }
 
     /// Starts to track the partitions whose committed offsets an offset check has just copied to the database.

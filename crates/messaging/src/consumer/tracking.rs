@@ -135,6 +135,11 @@ impl ExpectedOffsets {
         matches!(self.0.get(&(topic.to_owned(), partition)), Some(Expected::Any(_)))
     }
 
+    /// Whether an operator or another program has committed the partition's offset.
+    pub(super) fn is_reset(&self, topic: &str, partition: i32) -> bool {
+        matches!(self.0.get(&(topic.to_owned(), partition)), Some(Expected::Any(Some(_))))
+    }
+
     /// Changes a partition's expected offset, unless the partition has been revoked meanwhile.
     pub(super) fn set(&mut self, topic: &str, partition: i32, offset: i64) {
         if let Some(entry @ (Expected::Any(_) | Expected::AtLeast(_))) =

@@ -69,7 +69,7 @@ pub async fn open_migrated(database: &Database) -> Result<Client> {
     if !has_receiver_tables(&client).await? {
         return Err(Error::Invalid(format!(
             "cannot read inbox_waiting, inbox_consumers and inbox_offsets in {}; check the URL and the role's \
-             grants, or run `inbox-receiver migrate`",
+             grants, or run `outbox-publisher migrate --inbox --no-outbox`",
             database.name
         )));
     }

@@ -118,6 +118,11 @@ struct Lane {
     answered: Option<Answered>,
 }
 
+struct Failed {
+    history: History,
+    schedule: Schedule,
+}
+
 struct Answered {
     answer: Answer,
     at: Instant,
@@ -150,6 +155,10 @@ pub(crate) struct Delivery {
     retries_in_flight: usize,
     /// The events of revoked lanes for which a request may still commit.
     interrupted: BTreeSet<Uuid>,
+    /// The failures in the latest changes, and in changes that did not commit. Such an event is stored without another
+    /// request, or a full disk would repeat its effects and dead letters without end.
+    saving: BTreeMap<Uuid, Failed>,
+    unsaved: BTreeMap<Uuid, Failed>,
 }
 
 impl Delivery {
@@ -174,6 +183,8 @@ impl Delivery {
             busy_keys: HashSet::new(),
             retries_in_flight: 0,
             interrupted: BTreeSet::new(),
+            saving: BTreeMap::new(),
+            unsaved: BTreeMap::new(),
         }
     }
 
@@ -294,6 +305,14 @@ impl Delivery {
     pub(crate) fn checked(&mut self, Ticket { lane: id, event }: Ticket, standing: Standing, now: Instant) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         lane.run.history.may_commit |= event.id.is_some_and(|id| self.interrupted.remove(&id));
+        if let Some(failed) = event.id.and_then(|id| self.unsaved.remove(&id))
+            && standing == Standing::Open
+        {
+            lane.run.history = failed.history;
+            self.unstored.insert(id, failed.schedule);
+            return;
+        }
+
         match (standing, lane.answered.take()) {
             (Standing::Applied, answered) => self.finish_first(id, answered.is_some()),
             (Standing::Held, _) => self.follow(id, Verdict::Store(Schedule::AfterPredecessors), now),
@@ -404,11 +423,15 @@ impl Delivery {
     pub(crate) fn take_changes(&mut self) -> Changes {
         let mut changes = Changes { applied: take(&mut self.applied_rows), ..Changes::default() };
         self.has_finished_run = false;
+        self.saving.clear();
 
         for (id, mut schedule) in take(&mut self.unstored) {
             let Some(Run { mut history, mut events, .. }) = self.remove_lane(id) else { continue };
             if events[0].row.is_some() {
                 events.truncate(1);
+            }
+            if let Some(id) = events[0].id.filter(|_| history.failure.is_some()) {
+                self.saving.insert(id, Failed { history: history.clone(), schedule });
             }
             for event in events {
                 let is_parked = matches!(schedule, Schedule::Parked { .. });
@@ -424,6 +447,14 @@ impl Delivery {
         }
         self.unstored_offsets = self.windows.values().map(Window::len).sum();
         changes
+    }
+
+    /// The caller must also revoke all partitions.
+    pub(crate) fn changes_failed(&mut self) {
+        self.unsaved.append(&mut self.saving);
+        while self.unsaved.len() > 2 * WINDOW.events {
+            self.unsaved.pop_first();
+        }
     }
 
     fn ticket(&self, id: LaneId) -> Option<Ticket> {

@@ -26,6 +26,7 @@ pub(crate) struct HandlerState {
 struct Outage {
     since: Instant,
     next_probe: Instant,
+    confirmed_at: Instant,
 }
 
 impl HandlerState {
@@ -33,7 +34,7 @@ impl HandlerState {
     pub(super) fn record(&mut self, outcome: Outcome, key: KeyHash, is_retry: bool, now: Instant) {
         match outcome.failure() {
             Failure::NoProof => *self = Self::default(),
-            Failure::Unavailable => self.record_refusal(outcome, (!is_retry).then_some(key), now),
+            Failure::Unavailable => self.record_refusal(outcome, key, is_retry, now),
             Failure::Rejected => {
                 *self = Self { rejections: self.rejections + 1, failures: self.failures, ..Self::default() }
             }
@@ -41,20 +42,27 @@ impl HandlerState {
         }
     }
 
-    fn record_refusal(&mut self, outcome: Outcome, key: Option<KeyHash>, now: Instant) {
-        self.refused_keys.extend(key);
+    fn record_refusal(&mut self, outcome: Outcome, key: KeyHash, is_retry: bool, now: Instant) {
+        if !is_retry || self.is_down() {
+            self.refused_keys.insert(key);
+        }
         if outcome == Outcome::Unreachable || self.refused_keys.len() >= OUTAGE_KEYS {
             self.refused_keys.clear();
-            self.outage.get_or_insert(Outage { since: now, next_probe: now + MIN_PROBE_INTERVAL });
+            let new = Outage { since: now, next_probe: now + MIN_PROBE_INTERVAL, confirmed_at: now };
+            self.outage.get_or_insert(new).confirmed_at = now;
         }
-        if let (Some(outage), Outcome::Overloaded { retry_after }) = (&mut self.outage, outcome) {
+
+        if let (Some(outage), Outcome::Overloaded { retry_after }, false) =
+            (&mut self.outage, outcome, is_retry)
+        {
             outage.next_probe = outage.next_probe.max(now + retry_after);
+            outage.confirmed_at = outage.next_probe;
         }
     }
 
-    /// An outage also ends when no event is left to probe with.
+    /// An outage also ends when too few keys are left to confirm it.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.outage.take_if(|outage| now > outage.next_probe + MAX_OVERLOAD_DELAY);
+        self.outage.take_if(|outage| now > outage.confirmed_at + MAX_OVERLOAD_DELAY);
     }
 
     pub(crate) fn is_down(&self) -> bool {

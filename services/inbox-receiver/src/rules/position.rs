@@ -33,14 +33,15 @@ impl Gap {
     }
 }
 
-/// `truncated_at` is the offset of a record that arrived after a later one.
+/// `truncated_at` is an offset from which the log may have new records in place of those that were read.
 pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_at: Option<i64>) -> Start {
     let at = |offset: i64, gap| Start { offset: offset.max(log.start), gap };
     let is_recreated =
         |stored: &StoredOffset| stored.topic_id.zip(log.topic_id).is_some_and(|(old, new)| old != new);
     let recreated = stored.filter(is_recreated).map(|stored| Gap::Recreated(stored.offset));
     if let Some(offset) = truncated_at.filter(|_| recreated.is_none()) {
-        return at(offset, Some(Gap::Truncated(offset)));
+        let unfinished = stored.map_or(log.at_time, |stored| stored.offset);
+        return at(offset.max(log.at_time).min(unfinished), Some(Gap::Truncated(offset)));
     }
 
     // `brewctl inbox verify --rewind` lowers a tracked offset.
@@ -83,5 +84,13 @@ mod tests {
                 PartitionLog { topic_id: Some(1), partitions: 1, start: 10, end: 50, at_time: 30, committed };
             assert_eq!(start(stored, &log, None), Start { offset, gap }, "{case}");
         }
+    }
+
+    #[test]
+    fn truncation_skips_neither_unfinished_nor_new_records() {
+        let log =
+            PartitionLog { topic_id: None, partitions: 1, start: 0, end: 50, at_time: 0, committed: Missing };
+        let start_from = |offset| start(Some(StoredOffset { offset, topic_id: None }), &log, Some(40)).offset;
+        assert_eq!([start_from(10), start_from(45)], [10, 40]);
     }
 }

@@ -364,3 +364,18 @@ fn retries_grow_rare_and_only_the_events_own_failures_use_up_its_time() {
     assert_eq!(attempts(Outcome::Disconnected).take_while(|time| *time < Duration::from_mins(4)).count(), 6);
     assert!(attempts(Outcome::BadGateway).any(|time| time > Duration::from_hours(48)));
 }
+
+#[test]
+fn one_refused_key_does_not_prolong_an_outage() {
+    let mut handler = HandlerState::default();
+    let start = Instant::now();
+    handler.record(Outcome::Unreachable, 1, true, start);
+    assert!(handler.is_down());
+
+    for now in (0..60).map(|seconds| start + Duration::from_secs(seconds)) {
+        handler.start_request(now);
+        handler.record(Outcome::Overloaded { retry_after: Duration::from_mins(1) }, 1, true, now);
+        handler.expire(now);
+    }
+    assert!(!handler.is_down());
+}
