@@ -171,6 +171,20 @@ def test_full_partition_pauses_and_drops_nothing(app: Application, limit: str) -
     assert app.applied() == ["b1", "a1", "a2", "a3", "a4"]
 
 
+def test_handler_without_inbox_accept_does_not_run_through_the_topic(app: Application) -> None:
+    app.serve(lambda _: 204)
+    app.send(*(f"a{number}:" for number in range(100)))
+    receiver = app.start_receiver()
+    until("the parked events", lambda: app.waiting("is_parked") == 100)
+
+    receiver.stop()
+    app.send("b1")
+    receiver.start()
+    await_text(receiver, "/readyz", "reading is paused")
+    until("the lag", lambda: metric(receiver, "brew_consumer_lag_records") == 1)
+    assert len(app.requests) == 200
+
+
 def test_event_is_not_posted_again_while_its_failure_cannot_be_stored(app: Application) -> None:
     fail(app, {b"a1": 422})
     app.sql("alter table inbox_waiting add constraint full_disk check (false)")
