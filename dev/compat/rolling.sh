@@ -10,5 +10,4 @@ build_baseline
 "$current/brew" local run --profile compat --fast -- \
     python3 dev/compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"
 BREW_BIN=$current BREW_BASELINE_BIN=$BASELINE_BIN "$current/brew" local run --profile compat --fast -- \
-    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. dev/system-tests/upgrade --numprocesses=3 \
-    --logs="$WORK/logs/receiver"
+    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. dev/system-tests/upgrade --logs="$WORK/logs/receiver"

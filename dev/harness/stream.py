@@ -6,7 +6,7 @@ from harness.application import Application, key_of
 
 
 class Stream:
-    """Sends each key 50 events a second. Each key has its own partition."""
+    """Sends the first key 50 events a second, and the others 5. Each key has its own partition."""
 
     def __init__(self, app: Application, keys: str = "a") -> None:
         self.app = app
@@ -21,7 +21,7 @@ class Stream:
         number = 0
         while not self.stopping.wait(0.02):
             number += 1
-            for partition, key in enumerate(self.keys):
+            for partition, key in enumerate(self.keys[:1] if number % 10 else self.keys):
                 event = f"{key}{number}"
                 self.app.producer.produce(self.app.name, event, key, partition, headers=[("event-id", event)])
                 self.sent.append(event)

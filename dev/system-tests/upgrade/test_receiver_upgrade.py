@@ -54,7 +54,7 @@ def test_old_dead_letters_resolve_in_order_after_a_rolling_upgrade(app: Applicat
 
 
 def test_rollback_turns_waiting_events_into_dead_letters(app: Application) -> None:
-    statuses = {b"a1": 422, b"b1": 500}
+    statuses = {b"a1": 422, b"b10": 500}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
     stream = Stream(app, "abc")
     new = app.start_receiver()
