@@ -6,7 +6,8 @@ const PRODUCT_CRATES: [&str; 5] = ["brew-outbox", "inbox", "messaging", "outbox"
 /// The names that `PRODUCT_CRATES` may import from `events`. The check lists the allowed names instead of the shop's
 /// names, so that it also catches a glob import, and any shop type that is added later.
 const GENERIC_NAMES: &str = "DecodeError Envelope EventId KafkaError NOT_AUTHORIZED OutboxId PROGRESS_PARTITIONS \
-                             Place PlaceError RawRecord THROTTLED dead_letter header internal is_name progress self topic";
+                             Place PlaceError RawRecord THROTTLED dead_letter header internal is_name progress \
+                             self topic";
 
 /// Rust paths that refer to the shop's types and topics but do not start with `events::`.
 const INDIRECT_NAMES: [&str; 5] =

@@ -71,7 +71,10 @@ impl Clients {
             if let Some(times) = self.failures.count(reason) {
                 let event_id = event.id.map(tracing::field::display);
                 let place = event.record.place();
-                tracing::warn!(%place, event_id, key = event.key, why = answer.text, times, "failed to deliver an event; retrying");
+                tracing::warn!(
+                    %place, event_id, key = event.key, why = answer.text, times,
+                    "failed to deliver an event; retrying"
+                );
             }
         }
         Done::Answered(request, answer)

@@ -83,7 +83,7 @@ async fn sample_until_error(
     }
 }
 
-/// Whether a member has committed an offset that it has not stored in this database. Other checks report Kafka's errors.
+/// Whether a member has committed an offset that it has not stored in this database. Ignores Kafka's errors.
 pub(crate) async fn is_group_ahead(
     group: &Group,
     session: Session<'_>,
