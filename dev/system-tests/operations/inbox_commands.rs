@@ -41,7 +41,7 @@ async fn hold_key_with_dead_letters(app: &Application) {
 
 async fn status(app: &Application) -> Value {
     let output = brewctl(&app.database, "inbox status --json").await.unwrap();
-    serde_json::from_str::<Value>(&output).unwrap()[0].take()
+    serde_json::from_str::<Value>(&output).unwrap()[0].clone()
 }
 
 #[tokio::test]

@@ -8,11 +8,11 @@ from time import sleep
 from urllib.parse import urlparse
 
 import pytest
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.cimpl import NewPartitions, NewTopic
 
 from harness.application import Application, await_text, metric
-from harness.installation import until
+from harness.installation import admin_page, until
 from harness.network import HOST, free_port
 from harness.processes import Process
 
@@ -199,3 +199,18 @@ def test_key_that_the_encoding_cannot_hold_stops_nothing(app: Application) -> No
     app.start_receiver()
     app.await_applied(3)
     assert app.applied() == events(1, 3)
+
+
+def test_console_finds_a_member_with_the_new_group_protocol(app: Application) -> None:
+    app.run(f"brewctl topics --topic {app.name} --consumer {app.name}")
+    app.sql(f"select inbox_accept('{app.name}', 'a1')")
+    app.send("a1")
+    app.commit_offset(1)
+    member = Consumer(
+        {"bootstrap.servers": app.environment["KAFKA_BROKERS"], "group.id": app.name, "group.protocol": "consumer"}
+    )
+    app.callback(member.close)
+    member.subscribe([app.name])
+
+    console = app.start_console()
+    until("the member", lambda: member.poll(0) is None and "1 member" in admin_page(console, "/"))

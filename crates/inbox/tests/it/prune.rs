@@ -92,6 +92,7 @@ async fn prune_query_uses_the_processed_at_index_instead_of_a_sequential_scan() 
     let client = database.client().await;
     client.batch_execute("analyze processed_outbox_ids").await.unwrap();
     let sql = format!("explain {}", include_str!("../../sql/prune.sql"))
+        .replace(":is_not_waiting", "true")
         .replace("$1", "'c'")
         .replace("$2", "86400000")
         .replace("$3", "1000");
