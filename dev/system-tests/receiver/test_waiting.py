@@ -56,13 +56,14 @@ def test_failing_event_is_shown_and_heals_without_a_command(app: Application) ->
 def test_slow_provider_outage_of_ninety_seconds_needs_no_operator(app: Application) -> None:
     statuses = fail(app, {b"a": 500})
     app.start_receiver()
+    app.send(*(f"a{number}:" for number in range(10)))
     for number in range(90):
-        app.send(f"a{number}:", f"b{number}")
+        app.send(f"b{number}")
         sleep(1)
     assert app.dead_letters() == []
 
     statuses.clear()
-    app.await_applied(180)
+    app.await_applied(100)
 
 
 def test_healthy_keys_pass_rejected_events(app: Application) -> None:
