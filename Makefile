@@ -258,11 +258,11 @@ $(HANDLERS)/ready: $(shell find docs/outbox/handlers -type f)
 # CASES is a regular expression that selects tests by name.
 test-receiver: $(HANDLERS)/ready ## Test inbox-receiver with the example handlers, under kills, outages and a restore
 test-timers: ## Test timers in every publish mode, under races and crashes
-test-receiver: PYTEST_WORKERS := --numprocesses=5
+test-receiver: PARALLEL := dev/system-tests/parallel.sh 5
 test-receiver test-timers: test-%: $(VENV)/ready
 	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast --jaeger -- \
-	    $(PYTEST) dev/system-tests/$* $(PYTEST_WORKERS) --logs=$(TARGET)/$*-logs --cases='$(CASES)'
+	    $(PARALLEL) $(PYTEST) dev/system-tests/$* --logs=$(TARGET)/$*-logs --cases='$(CASES)'
 
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
 	@$(BUILD_TESTED)

@@ -168,7 +168,6 @@ def test_success_without_an_id_in_the_inbox_parks_the_event(app: Application) ->
     assert receiver.stop() == 0
 
 
-# Keep the sixth test short: pytest-xdist queues it behind the five-minute outage.
 def test_migrate_runs_in_a_handlers_environment(app: Application) -> None:
     app.environment["BREW__HANDLER__TOKEN"] = "a-token"
     app.run("outbox-publisher migrate --inbox")

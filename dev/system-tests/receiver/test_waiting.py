@@ -22,6 +22,7 @@ def posts(app: Application, prefix: bytes) -> int:
     return sum(request.body.startswith(prefix) for request in app.requests)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("command", ["inbox retry", "inbox skip", "dlq redrive", "dlq discard"])
 def test_one_command_heals_a_busy_key(app: Application, command: str) -> None:
     statuses = fail(app, {b"a1": 422})
@@ -37,6 +38,7 @@ def test_one_command_heals_a_busy_key(app: Application, command: str) -> None:
     assert (app.dead_letters(), app.sql("select count(*) from dead_letter_waits")) == ([], 0)
 
 
+@pytest.mark.alone
 def test_failing_event_is_shown_and_heals_without_a_command(app: Application) -> None:
     statuses = fail(app, {b"a1": 500})
     stream = Stream(app)
@@ -106,6 +108,7 @@ def hang(app: Application) -> None:
     app.callback(ended.set)
 
 
+@pytest.mark.alone
 def test_hanging_retries_leave_slots_for_healthy_keys(app: Application) -> None:
     hang(app)
     app.send(*(f"x{number}:" for number in range(32)))
@@ -212,6 +215,7 @@ def test_waiting_record_is_posted_unchanged_with_its_attributes(app: Application
     assert headers["kafka-header-ce_subject"] == "cup"
 
 
+@pytest.mark.alone
 def test_slow_waiting_events_survive_kills_freezes_rebalances_and_a_restore(app: Application) -> None:
     """Every fortieth event fails until it is stored, so each fault meets keys that are failing or draining."""
     is_flaky = Event()
