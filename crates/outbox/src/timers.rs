@@ -99,9 +99,12 @@ async fn fire_after(client: &Client, prelude: &str) -> Result<bool, tokio_postgr
     let script = include_str!("../sql/fire_timers.sql");
     let sql = format!("begin isolation level read committed;{prelude}{script}; commit");
     let replies = client.simple_query(&sql).await?;
-    Ok(replies
-        .iter()
-        .any(|reply| matches!(reply, SimpleQueryMessage::Row(row) if row.get("fired") == Some("true"))))
+
+    // The prelude's rows have other columns.
+    Ok(replies.iter().any(|reply| match reply {
+        SimpleQueryMessage::Row(row) => matches!(row.try_get("fired"), Ok(Some("true"))),
+        _ => false,
+    }))
 }
 
 /// A waiting timer.

@@ -178,12 +178,13 @@ def test_busy_aggregate_does_not_starve_its_timer(app: Application) -> None:
         writers = [pool.submit(write) for _ in range(3)]
         try:
             until("the writers", lambda: app.sql("select count(*) > 2 from outbox"))
-            app.start("outbox-publisher")
+            publisher = app.start("outbox-publisher")
             until("the timer", lambda: app.sql("select true from outbox where payload = '1'"), 10)
         finally:
             app.sql("delete from outbox_timers")
     for writer in writers:
         writer.result()
+    assert publisher.stop() == 0
 
 
 def test_slow_first_timers_of_idle_tenants_fire_within_seconds(app: Application) -> None:
