@@ -6,7 +6,7 @@ use database::internal::with_incarnation;
 
 pub use crate::{
     blocked::held_offsets,
-    offsets::{count_gaps, record_gap},
+    offsets::{count_gaps, describe_gap, record_gap},
     session::{Parameters, Session, Statements},
     status::{ConsumerStatus, OLD_AFTER, consumer_status},
 };
@@ -20,6 +20,12 @@ pub mod waiting {
 pub const ID_IN_REASON: &str = "; inbox id ";
 /// The ending for a record without the configured id header. Its other headers could hold another event's id.
 pub const NO_ID_IN_REASON: &str = "; no inbox id";
+
+/// How a receiver's dead letter ends its reason.
+#[must_use]
+pub fn reason_ending(id: Option<uuid::Uuid>) -> String {
+    id.map_or(NO_ID_IN_REASON.to_owned(), |id| format!("{ID_IN_REASON}{id}"))
+}
 
 /// A query whose result changes whenever the inbox may have lost rows.
 pub static INCARNATION: LazyLock<String> =

@@ -49,6 +49,12 @@ pub async fn advance_offsets(
     rows.iter().map(place).collect()
 }
 
+/// The text that operators see for offsets that expired unread.
+#[must_use]
+pub fn describe_gap(deleted: std::ops::Range<i64>) -> String {
+    format!("Kafka deleted the offsets {} to {} before they were read", deleted.start, deleted.end - 1)
+}
+
 /// Reports the offsets from `first` up to but excluding `end` as deleted, unless the stored offset has passed them.
 /// A partition without a stored offset has no gap. An inbox without migration 0009 gets only a log line.
 pub async fn record_gap(
@@ -72,7 +78,7 @@ pub async fn record_gap(
                    where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and next_offset < $5";
     let Some(stored) = tx.query_one_raw(statement(select, None)).await? else { return Ok(()) };
     let start = first.offset.max(stored.try_get("", "next_offset")?);
-    let gap = format!("Kafka deleted the offsets {start} to {} before they were read", end - 1);
+    let gap = describe_gap(start..end);
     tracing::error!(topic = first.topic, partition = first.partition, "{gap}");
 
     if stored.try_get("", "has_column")? {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use inbox::internal::{ID_IN_REASON, NO_ID_IN_REASON};
+use inbox::internal::reason_ending;
 use messaging::{
     Ack, DeadLetters, Group,
     internal::{count_retry, start_span},
@@ -115,8 +115,8 @@ impl Clients {
         let mut records = Vec::new();
         for DeadLetter { ticket, reason } in &letters {
             // A discard stores the event's id, and `brewctl` does not know `id_header`.
-            let id = ticket.event.id.map_or(NO_ID_IN_REASON.to_owned(), |id| format!("{ID_IN_REASON}{id}"));
-            records.push((&ticket.event.record, format!("{reason}{id}")));
+            let ending = reason_ending(ticket.event.id);
+            records.push((&ticket.event.record, format!("{reason}{ending}")));
         }
 
         let acks = self.dead_letters.lock().await.write_once(records).await;

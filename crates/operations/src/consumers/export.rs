@@ -3,7 +3,7 @@
 use events::Place;
 use inbox::{
     Accepted, Blocker,
-    internal::{ID_IN_REASON, NO_ID_IN_REASON, Session, waiting},
+    internal::{Session, reason_ending, waiting},
 };
 use messaging::{DeadLetters, KafkaOptions, internal::Verbatim};
 use outbox::Decider;
@@ -130,6 +130,6 @@ fn reason(row: &Row, origin: &Place) -> Result<String> {
         blocker.map(|offset| Blocker { place: Place { offset, ..origin.clone() }, outbox_id: None });
     let cause = error.or_else(|| Accepted::Waits(blocker?).blocked_reason());
     let cause = cause.as_deref().unwrap_or("exported before its first attempt");
-    let ending = id.map_or(NO_ID_IN_REASON.to_owned(), |id| format!("{ID_IN_REASON}{id}"));
+    let ending = reason_ending(id);
     Ok(format!("{cause:.ERROR_CHARS$}{ending}"))
 }

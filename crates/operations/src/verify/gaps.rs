@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use inbox::internal::Session;
+use inbox::internal::{Session, describe_gap};
 use messaging::{Group, Offsets};
 use tokio_postgres::{Client, Row, types::Type};
 
@@ -46,11 +46,9 @@ pub async fn find_gaps(
     }
 
     for (topic, partition, offset) in Offsets::from_iter(offsets).iter() {
-        let last = starts.get(topic, partition) - 1;
-        if offset <= last {
-            gaps.push(format!(
-                "{topic}/{partition}: Kafka deleted the offsets {offset} to {last} before they were read"
-            ));
+        let deleted = offset..starts.get(topic, partition);
+        if !deleted.is_empty() {
+            gaps.push(format!("{topic}/{partition}: {}", describe_gap(deleted)));
         }
     }
     Ok(gaps)

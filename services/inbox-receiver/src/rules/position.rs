@@ -18,7 +18,7 @@ pub(crate) struct Start {
 /// Records that the consumer may never have read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Gap {
-    #[error("Kafka deleted the offsets {start} to {} before they were read", end - 1)]
+    #[error("{}", inbox::internal::describe_gap(*start..*end))]
     Deleted { start: i64, end: i64 },
     #[error("the topic was recreated, and the old one had been read up to offset {0}")]
     Recreated(i64),
