@@ -168,6 +168,7 @@ impl<'a> Receiver<'a> {
     fn start_work(&mut self, now: Instant) -> Instant {
         self.partitions.follow_rebalance(&mut self.delivery);
         if now > std::mem::replace(&mut self.woke_at, now) + FREEZE {
+            tracing::warn!("the process did not run for a second or more; reading its positions again");
             self.partitions.deactivate_all(&mut self.delivery);
         }
         let delay_end = self.delivery.advance_time(now);
