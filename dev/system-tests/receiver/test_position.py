@@ -4,7 +4,6 @@ import os
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from time import sleep
 from urllib.parse import urlparse
 
 import pytest
@@ -67,7 +66,7 @@ def test_recreated_topic_is_read_from_its_start_behind_the_waiting_events(app: A
 
     receiver.freeze()
     app.admin.delete_topics([app.name])[app.name].result()
-    sleep(1)
+    until("the deletion", lambda: app.name not in app.admin.list_topics(timeout=5).topics)
     app.admin.create_topics([NewTopic(app.name, 6)])[app.name].result()
     app.producer = Producer({"bootstrap.servers": app.environment["KAFKA_BROKERS"], "enable.idempotence": True})
     app.send("x3", *events(11, 30))
