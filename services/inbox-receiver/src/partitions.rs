@@ -50,7 +50,7 @@ impl Assigned {
             since: Instant::now(),
             log: None,
             generation: None,
-            is_paused: false,
+            is_paused: true,
             known_end: 0,
             truncated_at: None,
             unrecorded_gap: None,

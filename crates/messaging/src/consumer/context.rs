@@ -12,7 +12,7 @@ use std::{
 
 use opentelemetry::{KeyValue, metrics::Gauge};
 use rdkafka::{
-    ClientContext, Statistics,
+    ClientContext, Offset, Statistics,
     config::RDKafkaLogLevel,
     consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance},
     error::{KafkaError, RDKafkaErrorCode},
@@ -36,7 +36,8 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 pub(super) struct MemberContext {
     pub(super) group: String,
     pub(super) rebalances: AtomicUsize,
-    pub(super) reports_lag: AtomicBool,
+    /// Whether the caller positions the partitions and reports their lag.
+    pub(super) is_manual: AtomicBool,
     lasting_error: Mutex<Option<LastingError>>,
     member: usize,
     unfetched: Mutex<Unfetched>,
@@ -66,7 +67,7 @@ impl MemberContext {
         Self {
             group: group.to_owned(),
             rebalances: AtomicUsize::new(0),
-            reports_lag: AtomicBool::new(true),
+            is_manual: AtomicBool::new(false),
             lasting_error: Mutex::default(),
             member,
             unfetched: Mutex::default(),
@@ -93,6 +94,20 @@ impl MemberContext {
     /// Returns and clears the assigned partitions that have not been fetched for five seconds.
     pub(super) fn take_stalled(&self) -> Partitions {
         std::mem::take(&mut self.unfetched().stalled)
+    }
+
+    /// Keeps librdkafka from looking up the offset of a manual member's new partition. It repeats a lookup that a seek
+    /// has outdated, and then returns to the log's start (`rd_kafka_toppar_handle_Offset`).
+    fn await_seek(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        if let Rebalance::Assign(partitions) = rebalance
+            && self.is_manual.load(Ordering::Relaxed)
+        {
+            let placed =
+                partitions.elements().iter_mut().try_for_each(|one| one.set_offset(Offset::Offset(0)));
+            if let Err(error) = placed.and_then(|()| consumer.pause(&(*partitions).clone())) {
+                tracing::warn!(%error, "failed to pause new partitions");
+            }
+        }
     }
 
     fn unfetched(&self) -> MutexGuard<'_, Unfetched> {
@@ -125,7 +140,7 @@ impl ClientContext for MemberContext {
         unfetched.latest = latest;
         drop(unfetched);
 
-        if !self.reports_lag.load(Ordering::Relaxed) {
+        if self.is_manual.load(Ordering::Relaxed) {
             return;
         }
         for (topic, records) in lag_by_topic(&statistics) {
@@ -156,6 +171,12 @@ impl ConsumerContext for MemberContext {
         {
             tracing::warn!(%error, "failed to resume revoked partitions");
         }
+        self.await_seek(consumer, rebalance);
+    }
+
+    /// librdkafka can pause only the partitions that it already knows.
+    fn post_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        self.await_seek(consumer, rebalance);
     }
 }
 

@@ -24,7 +24,7 @@ impl ManualMember {
 
     fn of(mut source: Source) -> Self {
         source.is_tracked = true;
-        source.inner.context().reports_lag.store(false, Relaxed);
+        source.inner.context().is_manual.store(true, Relaxed);
         Self { source }
     }
 
@@ -67,7 +67,7 @@ impl ManualMember {
         self.source.expected().get(&name.topic, name.partition).is_some()
     }
 
-    /// Returns the partitions that were assigned since the last call.
+    /// Returns the partitions that were assigned since the last call. They are paused.
     #[must_use]
     pub fn take_assigned(&self) -> Vec<TopicPartition> {
         names(self.source.expected().take_unknown())
