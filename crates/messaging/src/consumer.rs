@@ -276,7 +276,7 @@ pub async fn wait_for_topics(
 }
 
 /// An endless sequence of retry delays that doubles from 100 ms to 5 s, with jitter.
-pub fn backoff() -> impl Iterator<Item = Duration> + Send {
+fn backoff() -> impl Iterator<Item = Duration> + Send {
     ExponentialBuilder::default()
         .with_min_delay(Duration::from_millis(100))
         .with_max_delay(Duration::from_secs(5))

@@ -1,7 +1,7 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
 pub use crate::{
-    consumer::{backoff, manual::ManualMember, tracking::gap_of},
+    consumer::{manual::ManualMember, tracking::gap_of},
     headers::Exact,
     processing::{count_retry, report_gaps, start_span},
     reader::has_records,
