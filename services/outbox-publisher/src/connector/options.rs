@@ -4,6 +4,8 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use outbox::internal::connector::Definition;
+
 use super::{Refusal, file, refuse};
 
 /// The options that Brew reads, apart from the router's.
@@ -208,6 +210,31 @@ impl Connector {
             Ok(Placement { entry: entry.to_owned(), column: column.to_owned(), name, is_header })
         };
         self.router(PLACEMENT).into_iter().flat_map(|list| list.split_terminator(',')).map(parse).collect()
+    }
+
+    pub(crate) fn definition(&self) -> Definition {
+        // Debezium's default plugin is decoderbufs.
+        let own_name =
+            (self.get("plugin.name") != Some("pgoutput")).then(|| format!("{:.58}_brew", self.slot()));
+        // Without a list, Debezium captures every table, and stops at the first row of one that is no outbox.
+        let required_columns = match self.get("table.include.list") {
+            Some(list) if !list.is_empty() => Vec::new(),
+            _ => vec![
+                self.router("route.by.field").unwrap_or("aggregatetype").to_owned(),
+                self.router("table.field.event.payload").unwrap_or("payload").to_owned(),
+            ],
+        };
+        Definition {
+            predecessor: own_name.is_some().then(|| self.slot().to_owned()),
+            publication: own_name
+                .as_deref()
+                .or(self.get("publication.name"))
+                .unwrap_or("dbz_publication")
+                .to_owned(),
+            slot: own_name.unwrap_or_else(|| self.slot().to_owned()),
+            table_pattern: self.table_pattern(),
+            required_columns,
+        }
     }
 
     /// Combines the four lists of schemas and tables into one Postgres regular expression for `schema.table`.

@@ -3,7 +3,6 @@
 use std::{path::Path, sync::Arc};
 
 use messaging::KafkaOptions;
-use outbox::internal::connector::Definition;
 
 use super::{Refusal, options::Connector, refuse, router::EventRouter};
 use crate::names;
@@ -95,32 +94,5 @@ impl Source {
             kafka.max_message_bytes = limit.unwrap_or(MAX_MESSAGE_BYTES);
         }
         kafka
-    }
-}
-
-impl Connector {
-    pub(crate) fn definition(&self) -> Definition {
-        // Debezium's default plugin is decoderbufs.
-        let own_name =
-            (self.get("plugin.name") != Some("pgoutput")).then(|| format!("{:.58}_brew", self.slot()));
-        // Without a list, Debezium captures every table, and stops at the first row of one that is no outbox.
-        let required_columns = match self.get("table.include.list") {
-            Some(list) if !list.is_empty() => Vec::new(),
-            _ => vec![
-                self.router("route.by.field").unwrap_or("aggregatetype").to_owned(),
-                self.router("table.field.event.payload").unwrap_or("payload").to_owned(),
-            ],
-        };
-        Definition {
-            predecessor: own_name.is_some().then(|| self.slot().to_owned()),
-            publication: own_name
-                .as_deref()
-                .or(self.get("publication.name"))
-                .unwrap_or("dbz_publication")
-                .to_owned(),
-            slot: own_name.unwrap_or_else(|| self.slot().to_owned()),
-            table_pattern: self.table_pattern(),
-            required_columns,
-        }
     }
 }
