@@ -163,7 +163,7 @@ pub async fn create_with_defaults(
     request_topics(options, &names.iter().copied().map(topic).collect::<Vec<_>>(), timeout).await
 }
 
-async fn request_topics(
+pub(crate) async fn request_topics(
     options: &KafkaOptions,
     new: &[NewTopic<'_>],
     timeout: Duration,

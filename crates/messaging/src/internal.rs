@@ -8,5 +8,6 @@ pub use crate::{
     redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},
     survey::{GroupOffset, PartitionLog, TopicPartition},
+    topic_creation::{TopicGroup, create_missing_topics, forbids_topic_creation},
     verbatim::{Omissions, Verbatim},
 };

@@ -34,6 +34,7 @@ mod redrive;
 mod retention;
 mod survey;
 mod tally;
+mod topic_creation;
 mod verbatim;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};

@@ -57,7 +57,7 @@ const FIXED: &str = "
 /// If the user sets one of these two properties in `kafka.client`, Brew interprets the value itself and does not pass
 /// it to librdkafka.
 const PARTITIONER: &str = "partitioner";
-const CREATE_TOPICS: &str = "allow.auto.create.topics";
+pub(crate) const CREATE_TOPICS: &str = "allow.auto.create.topics";
 
 /// Translates a `kafka.client` key into its librdkafka property name. Returns `None` if the property is in [`FIXED`].
 /// Some properties have two names. For those, this function returns the name that Brew itself uses, so that the user's

@@ -35,6 +35,8 @@ pub struct Connector {
     pub outbox_name: String,
     /// Maps rows to events.
     pub router: Arc<dyn event::Router>,
+    /// The settings of new topics. Without groups, the broker decides whether it creates a missing topic.
+    pub topic_groups: Vec<messaging::internal::TopicGroup>,
 }
 
 /// Waits until the connector has stopped and the spill exists.

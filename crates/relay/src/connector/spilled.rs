@@ -79,6 +79,14 @@ impl<'c> Spilled<'c> {
         Self { rows, contents }
     }
 
+    /// The topic of a row's record. A row that was mapped again still has [`UNMAPPED_TOPIC`] in its own column.
+    pub(crate) fn topic(&self, position: usize) -> &str {
+        match &self.contents[position] {
+            Content::Record(raw) => &raw.topic,
+            Content::Unmapped | Content::Ordinary => self.rows[position].topic,
+        }
+    }
+
     /// `records` has each row in Brew's own format.
     pub(crate) fn replace_in<'r>(&'r self, records: &mut [Record<'r>]) {
         for ((row, content), record) in self.rows.iter().zip(&self.contents).zip(records) {

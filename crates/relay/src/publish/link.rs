@@ -5,11 +5,14 @@ use std::{
     time::Duration,
 };
 
-use messaging::{Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome, admin};
+use messaging::{
+    Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome, admin,
+    internal::{create_missing_topics, forbids_topic_creation},
+};
 use outbox::PendingRow;
 use tokio::time::{Instant, timeout};
 
-use crate::{Options, Target, TurnError};
+use crate::{Config, Options, Target, TurnError, connector::spilled::Spilled};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// One invalid record makes the broker reject a whole request. After such a rejection, the producer sends one record
@@ -31,6 +34,8 @@ pub(super) struct KafkaLink {
     /// Kafka partitions that refused writes. They are kept here so that a replacement producer avoids them too.
     avoided: Option<Avoided>,
     topics_refreshed_at: Instant,
+    /// When the creation of each missing topic was requested. An entry expires after [`TOPIC_REFRESH_INTERVAL`].
+    requested_topics: BTreeMap<String, Instant>,
     max_rows: usize,
     deadline_ms: u64,
     isolate_until: Option<Instant>,
@@ -46,6 +51,7 @@ impl KafkaLink {
             producer: None,
             avoided: None,
             topics_refreshed_at: Instant::now(),
+            requested_topics: BTreeMap::new(),
             max_rows: options.batch_size,
             deadline_ms: options.send_deadline_ms,
             isolate_until: None,
@@ -72,6 +78,16 @@ impl KafkaLink {
         if let Some(avoided) = self.avoided.take() {
             producer.avoid(avoided);
         }
+
+        // A new topic takes a moment to appear in the metadata, so the refresh right after its creation can miss it.
+        let requested = self.requested_topics.len();
+        self.requested_topics.retain(|_, at| at.elapsed() < TOPIC_REFRESH_INTERVAL);
+        if self.requested_topics.len() < requested
+            && let Err(error) = producer.refresh_topics(self.options.connect_timeout()).await
+        {
+            tracing::warn!(%error, "failed to refresh topic metadata");
+        }
+
         if let Err(error) = target.check(|topic| producer.partitions(topic)) {
             producer.retire().await;
             return Err(error.into());
@@ -98,22 +114,39 @@ impl KafkaLink {
         Instant::now() + Duration::from_millis(self.deadline_ms)
     }
 
-    /// If `kafka.client.allow_auto_create_topics` is set, creates the topics that the broker does not know. The rows
-    /// for those topics are sent at a later retry, after [`Self::finish_batch`] has refreshed the topic metadata.
+    /// Creates the topics that the broker does not know, if `kafka.client.allow_auto_create_topics` is true. In
+    /// connector mode, that setting may also be unset. The rows for those topics are sent at a later retry.
     pub(super) async fn create_unknown_topics(
-        &self,
-        target: &Target,
+        &mut self,
+        setup: &Config,
         rows: &[PendingRow<'_>],
         outcome: &SendOutcome,
     ) {
-        let topics: BTreeSet<&str> = unknown_topics(rows, outcome).collect();
-        let is_due = !topics.is_empty() && self.topics_refreshed_at.elapsed() >= TOPIC_REFRESH_INTERVAL;
-        if !is_due || !target.kafka.creates_topics() {
+        let kafka = &setup.target.kafka;
+        let connector = setup.connector.as_deref();
+        if outcome.refused.is_empty() || forbids_topic_creation(kafka) {
             return;
         }
-        let (topics, limit) = (Vec::from_iter(topics), self.options.connect_timeout());
-        let error = match timeout(limit, admin::create_with_defaults(&target.kafka, &topics, limit)).await {
-            Ok(Ok(())) => return tracing::info!(?topics, "created missing topics"),
+
+        let spilled = connector.map(|connector| Spilled::read(rows, &*connector.router));
+        let mut topics: BTreeSet<&str> = match &spilled {
+            Some(spilled) => unknown_positions(outcome).map(|position| spilled.topic(position)).collect(),
+            None if kafka.creates_topics() => unknown_topics(rows, outcome).collect(),
+            None => return,
+        };
+        topics.retain(|topic| !self.requested_topics.contains_key(*topic));
+        if topics.is_empty() {
+            return;
+        }
+
+        let topics = Vec::from_iter(topics);
+        let groups = connector.map(|connector| connector.topic_groups.as_slice()).unwrap_or_default();
+        let limit = self.options.connect_timeout();
+        let created = timeout(limit, create_missing_topics(kafka, &topics, groups, limit)).await;
+        self.requested_topics.extend(topics.iter().map(|topic| ((*topic).to_owned(), Instant::now())));
+
+        let error = match created {
+            Ok(Ok(())) => return,
             Ok(Err(error)) => telemetry::chain(&error),
             Err(elapsed) => elapsed.to_string(),
         };
@@ -183,8 +216,12 @@ impl KafkaLink {
 
 /// The topic of each row that was refused because the broker does not know that topic.
 fn unknown_topics<'r>(rows: &[PendingRow<'r>], outcome: &SendOutcome) -> impl Iterator<Item = &'r str> {
+    unknown_positions(outcome).filter_map(|position| Some(rows.get(position)?.topic))
+}
+
+fn unknown_positions(outcome: &SendOutcome) -> impl Iterator<Item = usize> {
     let unknown = outcome.refused.iter().filter(|(_, why)| *why == RefusedReason::UnknownTopic);
-    unknown.filter_map(|(position, _)| Some(rows.get(*position)?.topic))
+    unknown.map(|(position, _)| *position)
 }
 
 /// Refreshes the topic metadata if the broker did not know a row's topic. The refresh runs at most once per

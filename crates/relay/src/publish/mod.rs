@@ -134,7 +134,7 @@ impl<S: Strategy> Worker<S> {
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
         let acknowledged = report_acks(&self.setup, &producer, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
-        claim.keep_alive(self.kafka.create_unknown_topics(&self.setup.target, &rows, &outcome)).await;
+        claim.keep_alive(self.kafka.create_unknown_topics(&self.setup, &rows, &outcome)).await;
         let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.target, &rows, &outcome)).await;
 
         // 4. Mark the acknowledged rows, and 5. commit. After a crash before the commit, the next worker that locks

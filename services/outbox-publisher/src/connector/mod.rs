@@ -10,6 +10,7 @@ mod router;
 mod source;
 #[cfg(test)]
 mod tests;
+mod topic_groups;
 mod value;
 
 pub(crate) use converter::Converter;

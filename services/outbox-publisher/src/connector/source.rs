@@ -2,9 +2,9 @@
 
 use std::{path::Path, sync::Arc};
 
-use messaging::KafkaOptions;
+use messaging::{KafkaOptions, internal::TopicGroup};
 
-use super::{Refusal, options::Connector, refuse, router::EventRouter};
+use super::{Refusal, options::Connector, refuse, router::EventRouter, topic_groups};
 use crate::names;
 
 /// The default `max.request.size` of Kafka's Java producer, plus the overhead that Brew's producer adds to a record.
@@ -27,6 +27,7 @@ const CONNECTION: [(&str, &str); 9] = [
 pub(crate) struct Source {
     pub(crate) connector: Connector,
     pub(super) router: Arc<EventRouter>,
+    topic_groups: Vec<TopicGroup>,
 }
 
 impl Source {
@@ -40,7 +41,11 @@ impl Source {
         ] {
             connector.resolved(option)?;
         }
-        Ok(Self { router: Arc::new(EventRouter::new(&connector)?), connector })
+        Ok(Self {
+            router: Arc::new(EventRouter::new(&connector)?),
+            topic_groups: topic_groups::read(&connector)?,
+            connector,
+        })
     }
 
     pub(crate) fn for_relay(&self) -> relay::internal::Connector {
@@ -48,6 +53,7 @@ impl Source {
             definition: self.connector.definition(),
             outbox_name: names::derive(&self.default_schema()),
             router: self.router.clone(),
+            topic_groups: self.topic_groups.clone(),
         }
     }
 
@@ -80,13 +86,8 @@ impl Source {
     pub(crate) fn kafka(&self, configured: &KafkaOptions) -> KafkaOptions {
         let mut kafka = configured.clone();
         let compression = self.connector.get("producer.override.compression.type").unwrap_or("none");
-        let creates_topics = self.connector.get("topic.creation.default.partitions").is_some().to_string();
-        for (property, value) in
-            [("compression.type", compression), ("allow.auto.create.topics", &creates_topics)]
-        {
-            if configured.value_of(property).is_none() {
-                kafka.client.insert(property.to_owned(), value.into());
-            }
+        if configured.value_of("compression.type").is_none() {
+            kafka.client.insert("compression.type".to_owned(), compression.into());
         }
         if kafka.max_message_bytes == KafkaOptions::new("").max_message_bytes {
             let limit =

@@ -4,3 +4,4 @@ mod gaps;
 mod handover;
 mod spill;
 mod stream;
+mod topics;

@@ -1,0 +1,91 @@
+//! Creates the topics that a publisher finds missing, as Kafka Connect does.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use rdkafka::{
+    admin::{NewTopic, TopicReplication},
+    consumer::Consumer as _,
+    error::RDKafkaErrorCode,
+};
+use regex::Regex;
+
+use crate::{Error, KafkaOptions, admin, login::Login, options::CREATE_TOPICS, plain_client};
+
+/// The settings of new topics with matching names.
+#[derive(Debug, Clone)]
+pub struct TopicGroup {
+    /// Matches the group's topics.
+    pub include: Regex,
+    /// Takes precedence over `include`.
+    pub exclude: Regex,
+    /// -1 stands for the broker's default.
+    pub partitions: i32,
+    /// -1 stands for the broker's default.
+    pub replication: i32,
+    /// Topic configs, such as `cleanup.policy`.
+    pub configs: BTreeMap<String, String>,
+}
+
+/// Whether `kafka.client.allow_auto_create_topics` is set to false, as opposed to unset.
+#[must_use]
+pub fn forbids_topic_creation(options: &KafkaOptions) -> bool {
+    options.value_of(CREATE_TOPICS).is_some() && !options.creates_topics()
+}
+
+/// Creates each topic with the settings of its first matching group. Without groups, the broker's defaults apply.
+/// The topics can appear in the metadata after this returns.
+pub async fn create_missing_topics(
+    options: &KafkaOptions,
+    topics: &[&str],
+    groups: &[TopicGroup],
+    timeout: Duration,
+) -> Result<(), Error> {
+    if !groups.is_empty() {
+        let new: Vec<NewTopic<'_>> = topics.iter().filter_map(|name| new_topic(name, groups)).collect();
+        admin::request_topics(options, &new, timeout).await?;
+    } else if options.creates_topics() {
+        admin::create_with_defaults(options, topics, timeout).await?;
+    } else {
+        return request_auto_creation(options, topics, timeout).await;
+    }
+
+    tracing::info!(?topics, "created missing topics");
+    Ok(())
+}
+
+fn new_topic<'a>(name: &'a str, groups: &'a [TopicGroup]) -> Option<NewTopic<'a>> {
+    let group = groups.iter().find(|group| group.include.is_match(name) && !group.exclude.is_match(name))?;
+    let topic = NewTopic::new(name, group.partitions, TopicReplication::Fixed(group.replication));
+    Some(group.configs.iter().fold(topic, |topic, (key, value)| topic.set(key, value)))
+}
+
+/// No other client allows auto-creation, so no other metadata request can create a topic with the broker's defaults.
+async fn request_auto_creation(
+    options: &KafkaOptions,
+    topics: &[&str],
+    timeout: Duration,
+) -> Result<(), Error> {
+    Login::loaded(options).await?;
+    tracing::info!(?topics, "requesting missing topics, which needs the broker's auto.create.topics.enable");
+
+    let options = options.clone();
+    let names: Vec<String> = topics.iter().copied().map(str::to_owned).collect();
+    tokio::task::spawn_blocking(move || {
+        let (client, _) =
+            plain_client::create(&options, options.client("brew-admin").set(CREATE_TOPICS, "true"))?;
+        let mut result = Ok(());
+        for topic in names {
+            let metadata = client
+                .fetch_metadata(Some(topic.as_str()), timeout)
+                .map_err(Error::kafka("failed to request a topic"))?;
+            match metadata.topics().iter().find_map(|found| found.error()).map(RDKafkaErrorCode::from) {
+                // The broker also returns these codes while it creates the topic.
+                None
+                | Some(RDKafkaErrorCode::UnknownTopicOrPartition | RDKafkaErrorCode::LeaderNotAvailable) => {}
+                Some(code) => result = Err(Error::Configuration { topic, problem: code.to_string() }),
+            }
+        }
+        result
+    })
+    .await?
+}
