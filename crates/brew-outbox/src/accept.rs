@@ -3,6 +3,10 @@
 
 use crate::Transaction;
 
+const ACCEPT: &str = "select inbox_accept($2, $3)::integer::bigint";
+/// Takes the id in hexadecimal, which every database encoding can hold, and hashes it as `inbox_event_uuid` does.
+const ACCEPT_HEX: &str = "select inbox_accept($2, left(encode(sha256(decode($3, 'hex')), 'hex'), 32)::uuid::text)::integer::bigint";
+
 /// Records `event_id` in the inbox of `consumer`, as part of `tx`. Returns whether the event is new. If it is new,
 /// apply it in the same transaction. Otherwise, skip it. Commit the Kafka offset after `tx` has committed.
 ///
@@ -23,6 +27,13 @@ use crate::Transaction;
 /// Returns the database driver's error, for example if `consumer` or `event_id` is empty. At isolation levels above
 /// read committed, the second of two concurrent calls may get a serialization failure.
 pub async fn accept<T: Transaction>(tx: T, consumer: &str, event_id: &str) -> Result<bool, T::Error> {
-    let texts = [Some(consumer.to_owned()), Some(event_id.to_owned()), None, None, None];
-    Ok(tx.query_id("select inbox_accept($2, $3)::integer::bigint".to_owned(), None, texts).await? == 1)
+    let (sql, id) = match event_id.is_ascii() && !event_id.contains('\0') {
+        true => (ACCEPT, event_id.to_owned()),
+        false => {
+            (ACCEPT_HEX, event_id.bytes().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat())
+        }
+    };
+
+    let texts = [Some(consumer.to_owned()), Some(id), None, None, None];
+    Ok(tx.query_id(sql.to_owned(), None, texts).await? == 1)
 }

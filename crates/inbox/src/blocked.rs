@@ -9,9 +9,15 @@
 use std::collections::BTreeMap;
 
 use events::Place;
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, Value};
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement, TransactionTrait,
+    Value,
+};
 
-use crate::{Arrival, Error};
+use crate::{
+    Arrival, Error,
+    text::{Escapes, escape_text},
+};
 
 /// The dead letter that blocks a record. It is the earliest dead letter of the record's aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,16 +42,17 @@ pub(crate) async fn find_blockers(
     tx: &DatabaseTransaction,
     consumer: &str,
     batch: &[Arrival<'_>],
+    escapes: &Escapes,
 ) -> Result<Vec<Option<Blocker>>, DbErr> {
     let mut blockers: Vec<Option<Blocker>> = vec![None; batch.len()];
-    let mut aggregates = lock_dead_letters(tx, consumer, batch).await?;
+    let mut aggregates = lock_dead_letters(tx, consumer, batch, escapes).await?;
     if aggregates.is_empty() {
         return Ok(blockers);
     }
     let (mut blocked, mut unblocked) = (WaitRows::default(), WaitRows::default());
     for (arrival, blocker) in batch.iter().zip(&mut blockers) {
         let Some(place) = arrival.first_place else { continue };
-        let aggregate = &arrival.envelope.aggregate_id;
+        let aggregate = &escapes.stored(&arrival.envelope.aggregate_id);
         let key = (place.topic.clone(), aggregate.clone());
         let Some(dead_letters) = aggregates.get_mut(&key) else { continue };
         let position = (place.partition, place.offset);
@@ -73,7 +80,8 @@ pub(crate) async fn find_blockers(
 /// A repeated call changes nothing. A record without an aggregate id blocks nothing.
 ///
 /// # Errors
-/// Returns an error if the insert fails.
+/// Returns an error if the insert fails. In a transaction, it also fails if the database's encoding cannot hold
+/// `aggregate_id`. Otherwise such an id is escaped.
 pub async fn record_dead_letter(
     db: &impl ConnectionTrait,
     consumer: &str,
@@ -82,34 +90,56 @@ pub async fn record_dead_letter(
     outbox_id: Option<i64>,
 ) -> Result<(), Error> {
     let Some(aggregate_id) = aggregate_id else { return Ok(()) };
-    let mut rows = WaitRows::default();
-    rows.push(first_place, aggregate_id, outbox_id);
-    rows.insert(db, consumer).await.map_err(Error::Waits)
+    let row = |aggregate: &str| {
+        let mut rows = WaitRows::default();
+        rows.push(first_place, aggregate, outbox_id);
+        rows
+    };
+
+    match row(aggregate_id).insert(db, consumer).await {
+        Err(error) if database::failure(&error) == database::Failure::Data => {
+            row(&escape_text(aggregate_id)).insert(db, consumer).await.map_err(Error::Waits)
+        }
+        inserted => inserted.map_err(Error::Waits),
+    }
 }
 
 /// Returns the first `limit` dead letters of `aggregates` in the partition of `last`, up to and including `last`.
 /// The result maps each original offset to its aggregate.
 pub async fn held_offsets(
-    db: &impl ConnectionTrait,
+    db: &DatabaseConnection,
     consumer: &str,
     aggregates: Vec<String>,
     last: &Place,
     limit: i64,
 ) -> Result<BTreeMap<i64, String>, DbErr> {
-    let sql = "select record_offset, aggregate_id from dead_letter_waits
+    let tx = db.begin().await?;
+    let texts: Vec<&str> = aggregates.iter().map(String::as_str).collect();
+    let escapes = Escapes::find(&tx, texts).await?;
+    let stored: Vec<String> = aggregates.iter().map(|aggregate| escapes.stored(aggregate)).collect();
+
+    let sql =
+        "select record_offset, array_position($2::text[], aggregate_id) - 1 as index from dead_letter_waits
                 where consumer = $1 and aggregate_id = any ($2::text[])
                   and topic = $3 and partition = $4 and record_offset <= $5
                 order by record_offset limit $6";
     let values: [Value; 6] = [
         consumer.into(),
-        aggregates.into(),
+        stored.into(),
         last.topic.as_str().into(),
         last.partition.into(),
         last.offset.into(),
         limit.into(),
     ];
-    let rows = db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
-    rows.iter().map(|row| Ok((row.try_get("", "record_offset")?, row.try_get("", "aggregate_id")?))).collect()
+    let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    tx.commit().await?;
+
+    let mut held = BTreeMap::new();
+    for row in rows {
+        let index: i32 = row.try_get("", "index")?;
+        held.insert(row.try_get("", "record_offset")?, aggregates[index as usize].clone());
+    }
+    Ok(held)
 }
 
 /// Locks the `dead_letter_waits` rows of the aggregates in `batch`, and returns them grouped by aggregate.
@@ -117,12 +147,13 @@ async fn lock_dead_letters(
     tx: &DatabaseTransaction,
     consumer: &str,
     batch: &[Arrival<'_>],
+    escapes: &Escapes,
 ) -> Result<BTreeMap<AggregateKey, DeadLetters>, DbErr> {
     let mut found: BTreeMap<AggregateKey, DeadLetters> = BTreeMap::new();
     let (topics, aggregates): (Vec<String>, Vec<String>) = batch
         .iter()
         .filter_map(|arrival| {
-            Some((arrival.first_place?.topic.clone(), arrival.envelope.aggregate_id.clone()))
+            Some((arrival.first_place?.topic.clone(), escapes.stored(&arrival.envelope.aggregate_id)))
         })
         .unzip();
     if topics.is_empty() {

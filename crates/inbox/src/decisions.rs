@@ -7,7 +7,7 @@ use database::Decider;
 use events::{Envelope, Place};
 use tokio_postgres::{Client, Row};
 
-use crate::Error;
+use crate::{Error, text::stored_text};
 
 /// An operator's decision about a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +79,9 @@ pub async fn record_decision(
     dead_letter: DeadLetter<'_>,
     decider: Decider<'_>,
 ) -> Result<(), Error> {
+    let source = dead_letter.event.map_or("", |event| event.source.as_str());
+    let source = stored_text(client, source).await?;
+
     let tx = database::session::begin(client).await?;
     if action == Action::Discard {
         let first = dead_letter.first_place;
@@ -87,7 +90,7 @@ pub async fn record_decision(
         tx.execute(sql, &[&consumer, &first.topic, &first.partition, &first.offset]).await?;
         if let Some(event) = dead_letter.event {
             let discard = include_str!("../sql/discard.sql");
-            tx.execute(discard, &[&event.outbox_id.0, &event.source, &event.event_id.0, &consumer]).await?;
+            tx.execute(discard, &[&event.outbox_id.0, &source, &event.event_id.0, &consumer]).await?;
         }
     }
     // `now()` equals the `processed_at` of a discarded event's inbox row. Find matches the two rows by that time.
@@ -132,6 +135,7 @@ pub async fn blocking_positions(
     let sql = "select partition, record_offset from dead_letter_waits
                 where consumer = $1 and topic = $2 and aggregate_id = $3
                 order by partition, record_offset";
+    let aggregate_id = stored_text(client, aggregate_id).await?;
     let rows = client.query(sql, &[&consumer, &topic, &aggregate_id]).await?;
     rows.iter().map(|row| position(topic, row)).collect()
 }

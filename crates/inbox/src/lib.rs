@@ -27,6 +27,7 @@ mod offsets;
 mod prune;
 mod session;
 mod status;
+mod text;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -37,6 +38,8 @@ use events::{Envelope, Place};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement};
 use tracing::Instrument;
 use uuid::Uuid;
+
+use crate::text::Escapes;
 
 pub use blocked::{Blocker, record_dead_letter};
 pub use compat::*;
@@ -225,14 +228,22 @@ pub async fn accept(
     consumer: &str,
     batch: &[Arrival<'_>],
 ) -> Result<Vec<Accepted>, Error> {
-    let blockers = blocked::find_blockers(tx, consumer, batch).await.map_err(Error::Waits)?;
+    let mut texts = Vec::new();
+    for arrival in batch {
+        texts.push(arrival.envelope.source.as_str());
+        texts.extend(arrival.first_place.map(|_| arrival.envelope.aggregate_id.as_str()));
+    }
+    let escapes = Escapes::find(tx, texts).await.map_err(Error::Accept)?;
+
+    let blockers = blocked::find_blockers(tx, consumer, batch, &escapes).await.map_err(Error::Waits)?;
     let unblocked = batch.iter().zip(&blockers).filter(|(_, blocker)| blocker.is_none());
-    let keys: BTreeSet<EventKey> = unblocked.map(|(arrival, _)| event_key(arrival.envelope)).collect();
+    let keys: BTreeSet<EventKey> =
+        unblocked.map(|(arrival, _)| event_key(arrival.envelope, &escapes)).collect();
     let mut inserted = insert(tx, consumer, keys).await.map_err(Error::Accept)?;
     let outcome = |(arrival, blocker): (&Arrival<'_>, Option<Blocker>)| match blocker {
         Some(blocker) => Accepted::Waits(blocker),
         // `remove` returns true only once per key, so a second copy of the event in this batch counts as a duplicate.
-        None if inserted.remove(&event_key(arrival.envelope)) => Accepted::New,
+        None if inserted.remove(&event_key(arrival.envelope, &escapes)) => Accepted::New,
         None => Accepted::Known,
     };
     Ok(batch.iter().zip(blockers).map(outcome).collect())
@@ -261,6 +272,6 @@ async fn insert(
 /// An event's identity in the inbox: its outbox id, the name of its outbox and its event id.
 type EventKey = (i64, String, Uuid);
 
-fn event_key(envelope: &Envelope) -> EventKey {
-    (envelope.outbox_id.0, envelope.source.clone(), envelope.event_id.0)
+fn event_key(envelope: &Envelope, escapes: &Escapes) -> EventKey {
+    (envelope.outbox_id.0, escapes.stored(&envelope.source), envelope.event_id.0)
 }

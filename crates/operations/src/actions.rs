@@ -351,7 +351,7 @@ fn effect_on(letter: &DeadLetter, action: Action, queue: &Queue, remaining: &BTr
         }
         Action::Discard if queue.is_receiver => decide::effect(consumer, &key, action),
         Action::Discard => format!("{consumer} never applies this event of {key}."),
-        _ if queue.waiting.contains_key(&key) && queue.has_unread_before(letter) => format!(
+        _ if queue.waiting_count(&key) > 0 && queue.has_unread_before(letter) => format!(
             "The event of {key} is sent back to {topic}, but {}. An earlier dead letter of {key} is not selected.",
             if queue.is_receiver { "waits" } else { "fails again" }
         ),

@@ -98,7 +98,7 @@ fn as_json(queue: &Queue, letter: &DeadLetter) -> serde_json::Value {
         "topic": queue.topic, "at": position(&letter.received.place()), "consumer": letter.consumer,
         "outbox_id": letter.received.outbox_id(), "event_type": letter.received.header(header::EVENT_TYPE),
         "why": letter.reason, "when": letter.at, "from": letter.origin.to_string(),
-        "first_place": letter.first_place.to_string(), "waiting": queue.waiting.get(&key).unwrap_or(&0),
+        "first_place": letter.first_place.to_string(), "waiting": queue.waiting_count(&key),
         "key": key,
     })
 }

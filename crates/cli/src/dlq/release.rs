@@ -25,7 +25,7 @@ pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> a
     attribution.require_reason(dry_run)?;
     let mut released = 0;
     let mut needs_redrive = false;
-    for queue in selector.open().await?.iter_mut().filter(|queue| queue.waiting.contains_key(&key)) {
+    for queue in selector.open().await?.iter_mut().filter(|queue| queue.waiting_count(&key) > 0) {
         let expired = queue.expired(&key).await?;
         for position in &expired {
             if !dry_run {

@@ -6,7 +6,10 @@ use std::{
 };
 
 use events::{EventId, Place, header};
-use inbox::{Action, internal::Session};
+use inbox::{
+    Action,
+    internal::{Session, escape_text},
+};
 use messaging::{
     DeadLetter, KafkaOptions, Offsets, RangeReader,
     internal::{Omissions, Redrive, redrive_to},
@@ -122,6 +125,14 @@ impl Queue {
             }
         }
         Ok(letters.into_iter().flatten().collect())
+    }
+
+    /// Looks up `key` in `waiting`, where it is escaped if the database's encoding cannot hold it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiting_count(&self, key: &str) -> i64 {
+        let escaped = || self.waiting.get(&escape_text(key)).filter(|_| !key.is_ascii());
+        self.waiting.get(key).or_else(escaped).copied().unwrap_or_default()
     }
 
     /// Whether an earlier dead letter with the same key is not selected.
