@@ -5,7 +5,8 @@ use crate::Transaction;
 
 const ACCEPT: &str = "select inbox_accept($2, $3)::integer::bigint";
 /// Takes the id in hexadecimal, which every database encoding can hold, and hashes it as `inbox_event_uuid` does.
-const ACCEPT_HEX: &str = "select inbox_accept($2, left(encode(sha256(decode($3, 'hex')), 'hex'), 32)::uuid::text)::integer::bigint";
+const ACCEPT_HEX: &str = "
+    select inbox_accept($2, left(encode(sha256(decode($3, 'hex')), 'hex'), 32)::uuid::text)::integer::bigint";
 
 /// Records `event_id` in the inbox of `consumer`, as part of `tx`. Returns whether the event is new. If it is new,
 /// apply it in the same transaction. Otherwise, skip it. Commit the Kafka offset after `tx` has committed.
