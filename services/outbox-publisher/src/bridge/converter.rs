@@ -5,21 +5,25 @@ use std::collections::BTreeMap;
 use tokio_postgres::{Client, types::Type};
 
 use super::{BridgeError, refuse};
-use crate::connector::{Converter, options::Connector};
+use crate::connector::{Converter, router_options::RouterOptions};
 
 /// A table's columns by their unquoted names.
 pub(super) type Columns = BTreeMap<String, Column>;
 
 pub(super) struct Column {
-    /// The quoted name.
+    /// The quoted name, or the expression that encodes a `bytea` column if Debezium reads it as a string.
     pub(super) name: String,
     /// The name of the type in `pg_type`, or `text` for an enum.
-    type_name: String,
+    pub(super) type_name: String,
     /// The number of fractional digits, if this is a timestamp.
     precision: i32,
 }
 
-pub(super) async fn columns(client: &Client, table: &str) -> Result<Columns, BridgeError> {
+pub(super) async fn columns(
+    client: &Client,
+    table: &str,
+    options: &RouterOptions,
+) -> Result<Columns, BridgeError> {
     let sql = "
         select attname::text, quote_ident(attname) as name,
                case typtype when 'e' then 'text' else typname::text end as type,
@@ -28,11 +32,15 @@ pub(super) async fn columns(client: &Client, table: &str) -> Result<Columns, Bri
          where attrelid = $1::regclass and attnum > 0 and not attisdropped";
     let mut columns = Columns::new();
     for row in client.query_typed(sql, &[(&table, Type::TEXT)]).await? {
-        let column = Column {
+        let mut column = Column {
             name: row.try_get("name")?,
             type_name: row.try_get("type")?,
             precision: row.try_get("precision")?,
         };
+        if column.type_name == "bytea" && options.encodes_bytes() {
+            column.name = base64_of(&column.name);
+            column.type_name = "text".to_owned();
+        }
         columns.insert(row.try_get("attname")?, column);
     }
     Ok(columns)
@@ -46,7 +54,7 @@ impl Column {
         Some(match self.type_name.as_str() {
             "text" | "varchar" | "uuid" | "json" | "jsonb" => format!("{name}::text"),
             "int2" | "int4" | "int8" | "bool" => name.clone(),
-            "bytea" => format!("replace(encode({name}, 'base64'), chr(10), '')"),
+            "bytea" => base64_of(name),
             "timestamp" => {
                 format!("(extract(epoch from {name}) * 1e{})::bigint", if *precision <= 3 { 3 } else { 6 })
             }
@@ -72,9 +80,9 @@ impl Column {
 pub(super) struct SqlConverter(pub(super) Converter);
 
 impl SqlConverter {
-    /// Returns the converter that is configured in `option`, for example in `key.converter`.
-    pub(super) fn of(connector: &Connector, option: &str) -> Result<Self, BridgeError> {
-        match Converter::of(connector, option)? {
+    /// `option` is the option that names `converter`, for example `key.converter`.
+    pub(super) fn new(converter: Converter, option: &str) -> Result<Self, BridgeError> {
+        match converter {
             Converter::JsonWithSchema => Err(refuse(
                 &format!("{option}.schemas.enable"),
                 "is on, which needs connector mode; turning it off would change the records and their partitions",
@@ -97,7 +105,10 @@ impl SqlConverter {
     pub(super) fn value(self, column: &Column) -> Result<String, BridgeError> {
         match (self.0, column.type_name.as_str()) {
             (Converter::Binary, "bytea") | (Converter::String, "jsonb" | "json") => Ok(column.name.clone()),
-            (Converter::Binary, _) | (Converter::String, "bytea") => Err(unsupported(column)),
+            (Converter::Binary, _) => {
+                Err(refuse("value.converter", "needs a bytea payload, and `binary.handling.mode=bytes`"))
+            }
+            (Converter::String, "bytea") => Err(unsupported(column)),
             (Converter::String, _) => self.text(column),
             _ => Ok(format!("{}::json", self.text(column)?)),
         }
@@ -121,6 +132,10 @@ impl SqlConverter {
             like_jackson(&compact)
         ))
     }
+}
+
+fn base64_of(name: &str) -> String {
+    format!("replace(encode({name}, 'base64'), chr(10), '')")
 }
 
 fn unsupported(column: &Column) -> BridgeError {

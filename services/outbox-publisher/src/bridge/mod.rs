@@ -10,11 +10,11 @@ use std::path::PathBuf;
 
 use outbox::{
     bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample},
-    internal::{Reinstalled, own_schema, reinstall},
+    internal::{Reinstalled, connector::captured_tables, own_schema, reinstall},
 };
 
 use crate::{
-    connector::{Refusal, options::Connector},
+    connector::{Refusal, options::Connector, router_options::RouterOptions},
     migrate::{new_outbox_name, warn_of_hidden_tables},
     output::print_line,
     settings::{Settings, SourceSettings},
@@ -191,7 +191,7 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
                 print_line(format_args!("{comment}warning: {warning}"));
             }
             bridge.pause_if_slot_exists(connector.slot());
-            router::mapping(connector, &converter::columns(&client, bridge.table()).await?)?
+            connector_mapping(&client, connector, bridge.table()).await?
         }
         None => options.expressions.clone().into(),
     };
@@ -228,6 +228,19 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         .await?;
     }
     Ok(())
+}
+
+async fn connector_mapping(
+    client: &tokio_postgres::Client,
+    connector: &Connector,
+    table: &str,
+) -> Result<Mapping, BridgeError> {
+    let options = RouterOptions::read(connector)?;
+    for captured in captured_tables(client, &connector.definition()).await? {
+        options.check_predicate(&captured.schema, &captured.name)?;
+    }
+
+    router::mapping(&options, &converter::columns(client, table, &options).await?)
 }
 
 fn print_installed(table: &str, mapping: &Mapping, installed: Installed) {

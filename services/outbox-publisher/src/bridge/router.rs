@@ -15,7 +15,7 @@ use super::{
 };
 use crate::connector::{
     Converter,
-    options::{Connector, PLACEMENT, Placement},
+    router_options::{Field, PLACEMENT, Placement, RouterOptions},
 };
 
 /// The headers that Debezium's router or Brew already sets, so a connector must not add them again. `event-type` is not
@@ -31,24 +31,26 @@ const RESERVED_HEADERS: [&str; 7] = [
 ];
 
 struct Router<'a> {
-    connector: &'a Connector,
+    options: &'a RouterOptions,
     columns: &'a Columns,
 }
 
-pub(super) fn mapping(connector: &Connector, columns: &Columns) -> Result<Mapping, BridgeError> {
-    if connector.router("table.field.event.timestamp").is_some() {
-        return Err(refuse("table.field.event.timestamp", "needs connector mode"));
+pub(super) fn mapping(options: &RouterOptions, columns: &Columns) -> Result<Mapping, BridgeError> {
+    if let Some(timestamp) = &options.fields.timestamp {
+        return Err(refuse(timestamp.option, "needs connector mode"));
     }
-    let router = Router { connector, columns };
-    let key = router.column("table.field.event.key", "aggregateid")?;
-    let key = SqlConverter::of(connector, "key.converter")?.text(key)?;
+
+    let router = Router { options, columns };
+    let key = router.column(&options.fields.key)?;
+    let key = SqlConverter::new(options.key_converter, "key.converter")?.text(key)?;
     let mut mapping = Mapping::new(key, router.topic()?, router.payload()?);
 
-    let headers = SqlConverter::of(connector, "header.converter")?;
-    mapping.id = Some(headers.text(router.column("table.field.event.id", "id")?)?);
-    mapping.event_type =
-        router.column("table.field.event.type", "type").ok().map(|column| column.name.clone());
-    let mut pairs = Vec::new();
+    let headers = SqlConverter::new(options.header_converter, "header.converter")?;
+    mapping.id = Some(headers.text(router.column(&options.fields.id)?)?);
+    mapping.event_type = router.column(&options.fields.event_type).ok().map(|column| column.name.clone());
+
+    // Of two pairs with one name, jsonb keeps the last, so a placement takes precedence.
+    let mut pairs = router.trace_context();
     for (name, column) in router.placements()? {
         match name.as_str() {
             header::EVENT_TYPE => mapping.event_type = Some(headers.text(column)?),
@@ -60,17 +62,31 @@ pub(super) fn mapping(connector: &Connector, columns: &Columns) -> Result<Mappin
 }
 
 impl<'a> Router<'a> {
-    fn column(&self, option: &str, default: &str) -> Result<&'a Column, BridgeError> {
-        let name = self.connector.router(option).unwrap_or(default);
-        self.columns
-            .get(name)
-            .ok_or_else(|| refuse(option, format_args!("names {name:?}, which is not a column")))
+    fn column(&self, field: &Field) -> Result<&'a Column, BridgeError> {
+        let name = &field.column;
+        let missing = || refuse(field.option, format_args!("names {name:?}, which is not a column"));
+        let column = self.columns.get(name).ok_or_else(missing)?;
+        self.options.check_column(name, &column.type_name)?;
+        Ok(column)
+    }
+
+    /// Returns the arguments of `jsonb_build_object` for the headers that continue the writer's trace.
+    fn trace_context(&self) -> Vec<String> {
+        let Some(column) = self.columns.get(&self.options.fields.span_context.column) else {
+            return Vec::new();
+        };
+        // Java writes one property on each line, with a backslash before each `=` or `:` in its value.
+        let pair = |header: &str| {
+            let value = format!(r"substring({}::text from '(?n)^{header} *[=:] *([^\r]+)')", column.name);
+            format!("'{header}', replace({value}, chr(92), '')")
+        };
+        vec![pair("traceparent"), pair("tracestate")]
     }
 
     fn topic(&self) -> Result<String, BridgeError> {
-        let route = SqlConverter(Converter::String).text(self.column("route.by.field", "aggregatetype")?)?;
+        let route = SqlConverter(Converter::String).text(self.column(&self.options.fields.route)?)?;
         let (pattern, replacement) =
-            translate_regex(self.connector.topic_pattern(), self.connector.topic_replacement())?;
+            translate_regex(&self.options.topic_pattern, &self.options.topic_replacement)?;
         // The default pattern captures the whole value, and concatenation is faster for the writer.
         if let ("^(?:(.*))$", Some(prefix)) = (pattern.as_str(), replacement.strip_suffix(r"\1"))
             && !prefix.contains('\\')
@@ -81,16 +97,13 @@ impl<'a> Router<'a> {
     }
 
     fn payload(&self) -> Result<String, BridgeError> {
-        let column = self.column("table.field.event.payload", "payload")?;
-        let converter = SqlConverter::of(self.connector, "value.converter")?;
-        let value = match self.connector.router_is("table.expand.json.payload", "true") {
-            true => converter.expanded_value(
-                column,
-                self.connector.router_is("table.json.payload.null.behavior", "optional_bytes"),
-            )?,
-            false => converter.value(column)?,
+        let column = self.column(&self.options.fields.payload)?;
+        let converter = SqlConverter::new(self.options.value_converter, "value.converter")?;
+        let value = match self.options.expansion {
+            Some(expansion) => converter.expanded_value(column, expansion.keeps_nulls)?,
+            None => converter.value(column)?,
         };
-        if self.connector.router_is("route.tombstone.on.empty.payload", "true") {
+        if self.options.has_tombstones {
             return Ok(format!("case when {} then {value} end", column.is_not_blank()));
         }
         // Without the tombstone option, Kafka's JSON converter writes a null payload as the text `null`.
@@ -99,19 +112,22 @@ impl<'a> Router<'a> {
 
     /// Returns the name and the column of each additional header.
     fn placements(&self) -> Result<Vec<(String, &'a Column)>, BridgeError> {
-        let mut headers = Vec::new();
-        for Placement { entry, column, name, is_header } in self.connector.placements()? {
+        let mut headers: Vec<(String, &'a Column)> = Vec::new();
+        for Placement { entry, column, name, is_header } in &self.options.placements {
             let unsupported =
                 |why: &str| refuse(PLACEMENT, format_args!("has the entry {entry:?}, but {why}"));
             if !is_header {
                 return Err(unsupported("an envelope needs connector mode"));
             }
-            if RESERVED_HEADERS.contains(&name.as_str()) || headers.iter().any(|(other, _)| *other == name) {
+            if RESERVED_HEADERS.contains(&name.as_str()) || headers.iter().any(|(other, _)| other == name) {
                 return Err(unsupported("the record already has a header of that name"));
             }
-            match self.columns.get(&column) {
-                Some(column) => headers.push((name, column)),
-                None if self.connector.router_is("table.field.additional.missing", "ignore") => {}
+            match self.columns.get(column) {
+                Some(found) => {
+                    self.options.check_column(column, &found.type_name)?;
+                    headers.push((name.clone(), found));
+                }
+                None if self.options.ignores_missing_placements => {}
                 None => return Err(unsupported("the table has no such column")),
             }
         }

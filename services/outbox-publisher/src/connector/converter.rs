@@ -24,11 +24,12 @@ impl Converter {
     /// Returns the converter that is configured in `option`, for example in `key.converter`.
     pub(crate) fn of(connector: &Connector, option: &str) -> Result<Self, Refusal> {
         let schemas = connector.get(&format!("{option}.schemas.enable"));
-        match connector.get(option).and_then(|class| class.rsplit('.').next()) {
+        match connector.get(option).map(short_name) {
             None if option == "header.converter" => Ok(Self::String),
             None => Err(refuse(
                 option,
-                "is missing; copy it and its options from the Connect worker's configuration",
+                "is missing; copy it and its options from the Connect worker's configuration, and remove this \
+                 file's options for it, which Connect has ignored",
             )),
             Some("StringConverter" | "SimpleHeaderConverter") => Ok(Self::String),
             Some("JsonConverter") if schemas.is_some_and(|value| value.eq_ignore_ascii_case("false")) => {
@@ -62,11 +63,24 @@ impl Converter {
     }
 }
 
+/// Removes the package from a class of Kafka or Debezium. Another vendor's class of that name may write other bytes.
+fn short_name(class: &str) -> &str {
+    let is_known =
+        class.starts_with("org.apache.kafka.connect.") || class.starts_with("io.debezium.converters.");
+    match class.rsplit_once('.') {
+        Some((_, name)) if is_known => name,
+        _ => class,
+    }
+}
+
 /// Returns the members that the JSON converter writes for `schema`.
 fn describe<'a>(schema: &'a Schema<'a>) -> IndexMap<String, Value<'a>> {
     let text = |text: &'a str| Value::Text(text.into());
     let members = match schema {
         Schema::Plain(name) => vec![("type", Some(text(name))), ("optional", Some(Value::Boolean(true)))],
+        Schema::Encoded(column) => {
+            vec![("type", Some(text("string"))), ("optional", Some(Value::Boolean(column.is_optional)))]
+        }
         Schema::Array(items) => vec![
             ("type", Some(text("array"))),
             ("items", Some(Value::Struct(describe(items)))),

@@ -13,8 +13,8 @@ const MAX_DEPTH: usize = 128;
 const NULL_TYPE: &str = "bytes";
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Expansion {
-    pub(super) keeps_nulls: bool,
+pub(crate) struct Expansion {
+    pub(crate) keeps_nulls: bool,
     pub(super) keeps_empty_arrays: bool,
 }
 

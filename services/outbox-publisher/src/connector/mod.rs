@@ -7,7 +7,9 @@ mod file;
 pub(crate) mod handover;
 pub(crate) mod options;
 mod router;
+pub(crate) mod router_options;
 mod source;
+mod table_lists;
 #[cfg(test)]
 mod tests;
 mod topic_groups;

@@ -2,22 +2,23 @@
 //!
 //! In the lists of options, a name that ends in a dot matches every option that starts with it.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, net::Ipv6Addr, path::Path};
 
 use outbox::internal::connector::Definition;
 
-use super::{Refusal, file, refuse};
+use super::{Refusal, file, refuse, router_options::Fields, table_lists::table_pattern};
 
 /// The options that Brew reads, apart from the router's.
 const APPLIED: &str = "
     connector.class plugin.name slot.name publication.name topic.prefix transforms key.converter value.converter
     header.converter key.converter.schemas.enable value.converter.schemas.enable header.converter.schemas.enable
     value.converter.delegate. table.include.list schema.include.list table.exclude.list schema.exclude.list
-    producer.override.compression.type producer.override.max.request.size";
+    producer.override.compression.type producer.override.max.request.size
+    database.server.name binary.handling.mode time.precision.mode predicates predicates.";
 
 /// Connector mode checks these for placeholders when it needs them.
-const UNUSED_BY_BRIDGE: &str =
-    "plugin.name publication.name topic.prefix value.converter.delegate. producer.override.";
+const UNUSED_BY_BRIDGE: &str = "
+    plugin.name publication.name topic.prefix database.server.name value.converter.delegate. producer.override.";
 
 /// The options that only concern how the connector runs.
 const OPERATIONAL: &str = "
@@ -28,19 +29,28 @@ const OPERATIONAL: &str = "
     publish.via.partition.root replica.identity.autoset.values event.processing.failure.handling.mode
     producer.override.acks producer.override.enable.idempotence producer.override.linger.ms producer.override.batch.size
     producer.override.retries producer.override.max.in.flight.requests.per.connection
-    producer.override.security.protocol producer.override.sasl. producer.override.ssl.";
+    producer.override.security.protocol producer.override.sasl. producer.override.ssl.
+    producer.override.request.timeout.ms producer.override.delivery.timeout.ms producer.override.max.block.ms
+    producer.override.retry. producer.override.reconnect. producer.override.socket. producer.override.metadata.
+    producer.override.connections.max.idle.ms producer.override.buffer.memory producer.override.client.id
+    provide.transaction.metadata topic.transaction";
+
+/// The starts of the keys that people use as comments, because JSON has none.
+const COMMENTS: [&str; 4] = ["//", "#", "_", "comment"];
+
+/// The options that affected the records in Debezium 1, and that later versions ignore.
+const VERSION_1_LISTS: &str = "table.whitelist schema.whitelist table.blacklist schema.blacklist";
+const VERSION_1_IN_ROUTER: &str = "table.field.event.payload.id debezium.expand.json.payload";
 
 /// The options that look as if they changed the records, and why they do not.
-const WITHOUT_EFFECT: [(&str, &str); 5] = [
+const WITHOUT_EFFECT: [(&str, &str); 6] = [
+    ("after.state.only", "Debezium has no such option and ignores it"),
     (
         "internal.key.converter internal.key.converter. internal.value.converter internal.value.converter.",
         "Kafka Connect has ignored it since version 3",
     ),
     ("schema.history.", "Debezium keeps no schema history for Postgres"),
-    (
-        "table.whitelist schema.whitelist table.blacklist schema.blacklist",
-        "Debezium has ignored it since version 2, and captures tables as if it were unset",
-    ),
+    (VERSION_1_LISTS, "Debezium has ignored it since version 2, and captures tables as if it were unset"),
     (
         "decimal.handling.mode interval.handling.mode hstore.handling.mode include.unknown.datatypes",
         "Debezium applies it only to column types that Brew refuses to map",
@@ -49,11 +59,9 @@ const WITHOUT_EFFECT: [(&str, &str); 5] = [
 ];
 
 /// The options that Brew accepts only with Debezium's default value.
-const DEFAULT_ONLY: [(&str, &str); 5] = [
-    ("time.precision.mode", "adaptive"),
-    ("binary.handling.mode", "bytes"),
-    ("provide.transaction.metadata", "false"),
-    ("field.name.adjustment.mode", "none"),
+const DEFAULT_ONLY: [(&str, &str); 3] = [
+    ("column.include.list column.exclude.list message.key.columns converters post.processors", ""),
+    ("field.name.adjustment.mode schema.name.adjustment.mode", "none"),
     ("exactly.once.support", "requested"),
 ];
 
@@ -63,17 +71,15 @@ const APPLIED_IN_ROUTER: &str = "
     table.field.event.timestamp table.fields.additional.placement table.field.additional.missing
     table.expand.json.payload table.json.payload.null.behavior table.json.payload.empty.array.behavior
     table.op.invalid.behavior route.by.field route.topic.regex route.topic.replacement
-    route.tombstone.on.empty.payload";
-const REFUSED_IN_ROUTER: &str =
-    "table.field.event.schema.version field.name.adjustment.mode predicate negate tracing.";
-
-pub(crate) const PLACEMENT: &str = "table.fields.additional.placement";
+    route.tombstone.on.empty.payload table.fields.additional.error.on.missing predicate negate
+    tracing.span.context.field tracing.operation.name tracing.with.context.field.only";
 
 /// The options of a Postgres connector whose only transformation is the outbox event router.
 pub(crate) struct Connector {
     options: BTreeMap<String, String>,
     /// The prefix of the router's options, `transforms.NAME.`.
     router_prefix: String,
+    table_pattern: String,
     /// What an operator should know before replacing the connector.
     pub(crate) warnings: Vec<String>,
 }
@@ -85,23 +91,14 @@ impl std::fmt::Debug for Connector {
     }
 }
 
-/// An entry of [`PLACEMENT`].
-#[derive(Debug)]
-pub(crate) struct Placement {
-    pub(crate) entry: String,
-    pub(crate) column: String,
-    /// The name of the header, or of the envelope's field.
-    pub(crate) name: String,
-    pub(crate) is_header: bool,
-}
-
 impl Connector {
     /// Blocks while it reads the file, and the files that placeholders name.
     pub(crate) fn read(path: &Path) -> Result<Self, Refusal> {
         let unreadable = |error| Refusal(format!("cannot read {}: {error}", path.display()));
         let options = file::parse(&std::fs::read(path).map_err(unreadable)?).map_err(Refusal)?;
         let router_prefix = format!("transforms.{}.", options.get("transforms").map_or("", |name| name));
-        let mut connector = Self { options, router_prefix, warnings: Vec::new() };
+        let mut connector =
+            Self { options, router_prefix, table_pattern: String::new(), warnings: Vec::new() };
         if connector.get("connector.class").is_some_and(|class| !class.ends_with("PostgresConnector")) {
             return Err(refuse("connector.class", "must be Debezium's PostgresConnector"));
         }
@@ -111,48 +108,43 @@ impl Connector {
                 "must name one transformation, io.debezium.transforms.outbox.EventRouter",
             ));
         }
+
         connector.classify()?;
-        if !connector.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-            return Err(refuse("slot.name", "must have only letters, digits and underscores"));
-        }
-        if !connector.topic_replacement().chars().all(|c| c.is_ascii_alphanumeric() || r"._-${}\".contains(c))
-        {
-            return Err(refuse(
-                "route.topic.replacement",
-                "gives invalid topic names, so every event would be parked",
-            ));
-        }
-        if connector.get("heartbeat.action.query").is_some() {
-            let warning = "Brew does not run `heartbeat.action.query`; if that query deletes old rows, \
-             schedule it elsewhere";
-            connector.warnings.push(warning.to_owned());
-        }
+        connector.check_names()?;
+        connector.table_pattern = table_pattern(&connector)?;
+        connector.warn_of_omissions();
         Ok(connector)
     }
 
     fn classify(&mut self) -> Result<(), Refusal> {
+        let is_version_1 = self.is_version_1();
         let mut refused = Vec::new();
         for (name, value) in &mut self.options {
             let in_router = name.strip_prefix(&self.router_prefix).unwrap_or_default();
-            // Updates, deletes and truncations are no events anyway.
-            let skips_no_event = name == "skipped.operations" && !value.contains(['c', '$']);
+            let is_outdated = is_listed(VERSION_1_LISTS, name) || is_listed(VERSION_1_IN_ROUTER, in_router);
+            if is_version_1 && is_outdated {
+                return Err(refuse(
+                    name,
+                    "affects the records of Debezium 1; use the option that replaced it",
+                ));
+            }
+
             if is_listed(APPLIED, name) || is_listed(APPLIED_IN_ROUTER, in_router) {
                 let resolved = file::resolve(value, in_router == "route.topic.replacement");
                 let fallback = is_listed(UNUSED_BY_BRIDGE, name).then(|| value.clone());
                 *value = resolved.or(fallback).ok_or_else(|| unresolved(name))?;
-            } else if is_listed(REFUSED_IN_ROUTER, in_router) {
-                refused.push(name.as_str());
+            } else if let Some(is_harmless) = is_harmless_value(name, in_router, value) {
+                refused.extend((!is_harmless).then_some(name.as_str()));
             } else if let Some((_, why)) = WITHOUT_EFFECT.iter().find(|(list, _)| is_listed(list, name)) {
                 self.warnings.push(format!("`{name}` has no effect: {why}"));
-            } else if !(is_listed(OPERATIONAL, name)
-                || DEFAULT_ONLY.contains(&(name, value))
-                || skips_no_event)
+            } else if !is_listed(OPERATIONAL, name) && !COMMENTS.iter().any(|start| name.starts_with(*start))
             {
                 // If a password continues on a second line without a backslash, that line is parsed as an option name.
-                let is_option = !value.is_empty() && (name.contains('.') || name == "predicates");
-                refused.push(if is_option { name } else { "(a line that is no option)" });
+                let is_option = !value.is_empty() && name.contains('.');
+                refused.push(if is_option { name.as_str() } else { "(a line that is no option)" });
             }
         }
+
         match refused.is_empty() {
             true => Ok(()),
             false => Err(refuse(
@@ -162,15 +154,55 @@ impl Connector {
         }
     }
 
+    fn check_names(&self) -> Result<(), Refusal> {
+        if self.slot().is_empty() || !self.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            return Err(refuse("slot.name", "must have only letters, digits and underscores"));
+        }
+
+        let publication = self.definition().publication;
+        if publication.is_empty() || publication.contains([',', '"', ' ']) {
+            return Err(refuse("publication.name", "must be one name, without quotes or spaces"));
+        }
+        Ok(())
+    }
+
+    /// Warns of what the connector does besides sending the outbox's records.
+    fn warn_of_omissions(&mut self) {
+        if self.get("heartbeat.action.query").is_some() {
+            let warning = "Brew does not run `heartbeat.action.query`; if that query deletes old rows, \
+             schedule it elsewhere";
+            self.warnings.push(warning.to_owned());
+        }
+        if self.get("provide.transaction.metadata").is_some_and(|value| !value.eq_ignore_ascii_case("false"))
+        {
+            let warning = "Brew does not send the BEGIN and END records of `provide.transaction.metadata`; \
+             check that no consumer needs the transaction topic";
+            self.warnings.push(warning.to_owned());
+        }
+    }
+
+    /// Debezium 2 renamed `database.server.name`, and does not start without the new name.
+    fn is_version_1(&self) -> bool {
+        self.get("topic.prefix").is_none() && self.get("database.server.name").is_some()
+    }
+
+    pub(super) fn topic_prefix_option(&self) -> &'static str {
+        if self.is_version_1() { "database.server.name" } else { "topic.prefix" }
+    }
+
     pub(crate) fn get(&self, option: &str) -> Option<&str> {
         self.options.get(option).map(String::as_str)
     }
 
-    /// Returns an option whose placeholders matter only when it is read.
+    /// Returns an option whose placeholders matter only when it is read. A connection option has libpq's form.
     pub(super) fn resolved(&self, option: &str) -> Result<Option<String>, Refusal> {
-        self.get(option)
-            .map(|value| file::resolve(value, false).ok_or_else(|| unresolved(option)))
-            .transpose()
+        let Some(value) = self.get(option) else { return Ok(None) };
+        let value = file::resolve(value, false).ok_or_else(|| unresolved(option))?;
+        Ok(Some(match option {
+            "database.hostname" => libpq_host(&value)?,
+            "database.sslmode" | "driver.sslmode" => value.to_ascii_lowercase(),
+            _ => value,
+        }))
     }
 
     pub(crate) fn slot(&self) -> &str {
@@ -178,7 +210,7 @@ impl Connector {
     }
 
     /// Returns the value of one of the router's options.
-    pub(crate) fn router(&self, option: &str) -> Option<&str> {
+    pub(super) fn router(&self, option: &str) -> Option<&str> {
         self.get(&format!("{}{option}", self.router_prefix))
     }
 
@@ -186,72 +218,69 @@ impl Connector {
         self.router(option).is_some_and(|set| set.eq_ignore_ascii_case(value))
     }
 
-    pub(crate) fn topic_pattern(&self) -> &str {
-        self.router("route.topic.regex").unwrap_or("(?<routedByValue>.*)")
-    }
-
-    pub(crate) fn topic_replacement(&self) -> &str {
-        self.router("route.topic.replacement").unwrap_or("outbox.event.${routedByValue}")
-    }
-
-    pub(crate) fn placements(&self) -> Result<Vec<Placement>, Refusal> {
-        let parse = |entry: &str| {
-            let unsupported =
-                |why: &str| refuse(PLACEMENT, format_args!("has the entry {entry:?}, but {why}"));
-            let parts: Vec<&str> = entry.split(':').map(str::trim).collect();
-            let (&[column, place] | &[column, place, _]) = parts.as_slice() else {
-                return Err(unsupported("the form is column:placement or column:placement:name"));
-            };
-            let is_header = place.eq_ignore_ascii_case("header");
-            if !is_header && !place.eq_ignore_ascii_case("envelope") {
-                return Err(unsupported("Brew supports only the placements `header` and `envelope`"));
-            }
-            let name = parts.get(2).copied().unwrap_or(column).to_owned();
-            Ok(Placement { entry: entry.to_owned(), column: column.to_owned(), name, is_header })
-        };
-        self.router(PLACEMENT).into_iter().flat_map(|list| list.split_terminator(',')).map(parse).collect()
-    }
-
     pub(crate) fn definition(&self) -> Definition {
         // Debezium's default plugin is decoderbufs.
-        let own_name =
-            (self.get("plugin.name") != Some("pgoutput")).then(|| format!("{:.58}_brew", self.slot()));
+        let is_pgoutput = self.get("plugin.name").is_some_and(|name| name.eq_ignore_ascii_case("pgoutput"));
+        let own_name = (!is_pgoutput).then(|| format!("{:.58}_brew", self.slot()));
+
+        let fields = Fields::read(self);
         // Without a list, Debezium captures every table, and stops at the first row of one that is no outbox.
         let required_columns = match self.get("table.include.list") {
             Some(list) if !list.is_empty() => Vec::new(),
-            _ => vec![
-                self.router("route.by.field").unwrap_or("aggregatetype").to_owned(),
-                self.router("table.field.event.payload").unwrap_or("payload").to_owned(),
-            ],
+            _ => vec![fields.route.column, fields.payload.column],
         };
+
         Definition {
             predecessor: own_name.is_some().then(|| self.slot().to_owned()),
+            // Debezium does not quote the name, so Postgres folds its case.
             publication: own_name
                 .as_deref()
                 .or(self.get("publication.name"))
                 .unwrap_or("dbz_publication")
-                .to_owned(),
+                .to_ascii_lowercase(),
             slot: own_name.unwrap_or_else(|| self.slot().to_owned()),
-            table_pattern: self.table_pattern(),
+            table_pattern: self.table_pattern.clone(),
             required_columns,
         }
     }
+}
 
-    /// Combines the four lists of schemas and tables into one Postgres regular expression for `schema.table`.
-    pub(super) fn table_pattern(&self) -> String {
-        let lookahead = |option: &str, sign: char, end: &str| {
-            let Some(list) = self.get(option).filter(|list| !list.is_empty()) else { return String::new() };
-            let patterns: Vec<_> = list.split(',').map(|one| one.trim().trim_end_matches('$')).collect();
-            format!("(?{sign}(?:{}){end})", patterns.join("|"))
-        };
-        format!(
-            "^{}{}{}{}",
-            lookahead("schema.include.list", '=', r"\."),
-            lookahead("schema.exclude.list", '!', r"\."),
-            lookahead("table.include.list", '=', "$"),
-            lookahead("table.exclude.list", '!', "$"),
-        )
+/// Decides on the options that affect the records only with some values. Returns `None` for any other option.
+fn is_harmless_value(name: &str, in_router: &str, value: &str) -> Option<bool> {
+    let value = file::resolve(value, false).as_deref().unwrap_or(value).to_ascii_lowercase();
+    match in_router {
+        "table.field.event.schema.version" => return Some(false),
+        "field.name.adjustment.mode" => return Some(value == "none"),
+        _ => {}
     }
+
+    Some(match name {
+        // Updates, deletes and truncations are no events anyway.
+        "skipped.operations" => !value.contains(['c', '$']),
+        // A parameter such as `origin=none` filters the stream.
+        "slot.stream.params" => value.is_empty(),
+        // Such a connector never streams.
+        "snapshot.mode" => value != "initial_only",
+        "snapshot.mode.configuration.based.start.stream" => value != "false",
+        // Any statement but SET could write rows.
+        "database.initial.statements" | "driver.initial.statements" => value
+            .split(';')
+            .all(|statement| matches!(statement.split_whitespace().next(), None | Some("set"))),
+        _ => {
+            let (_, default) = DEFAULT_ONLY.iter().find(|(list, _)| is_listed(list, name))?;
+            value == *default
+        }
+    })
+}
+
+/// Debezium pastes `hostname` into a JDBC URL, so it may have brackets, ports or parameters.
+fn libpq_host(hostname: &str) -> Result<String, Refusal> {
+    let host = hostname.trim_matches(['[', ']']);
+    let is_name = !host.is_empty() && !host.contains([':', '?']);
+    if is_name || host.parse::<Ipv6Addr>().is_ok() {
+        return Ok(host.to_owned());
+    }
+    Err(refuse("database.hostname", "must have only host names or one address; set DATABASE_URL instead"))
 }
 
 fn unresolved(option: &str) -> Refusal {

@@ -1,5 +1,6 @@
 //! Maps a row to the record that Debezium's outbox event router would send. `make test-debezium` compares the two.
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use events::header;
 use indexmap::IndexMap;
 use outbox::internal::connector::{Column, SourceRow, Table, UNKNOWN_KEY};
@@ -10,112 +11,73 @@ use uuid::Uuid;
 
 use super::{
     Converter, Refusal,
-    expand::Expansion,
-    options::{Connector, PLACEMENT, Placement},
+    options::Connector,
     refuse,
+    router_options::{Field, PLACEMENT, Placement, RouterOptions, compile},
     value::{Schema, Typed, Value, connect_type, default_of, from_text, unix_micros},
 };
 
-/// A column, and the option that names it.
-#[derive(Debug)]
-struct Field {
-    option: &'static str,
-    column: String,
-}
-
 #[derive(Debug)]
 pub(super) struct EventRouter {
-    id: Field,
-    key: Field,
-    payload: Field,
-    event_type: Field,
-    route: Field,
-    timestamp: Option<Field>,
-    placements: Vec<Placement>,
-    ignores_missing_placements: bool,
+    options: RouterOptions,
     topic_pattern: Regex,
+    /// In Rust's syntax.
     topic_replacement: String,
-    topic_prefix: String,
-    expansion: Option<Expansion>,
-    has_tombstones: bool,
-    key_converter: Converter,
-    value_converter: Converter,
-    header_converter: Converter,
 }
 
 impl EventRouter {
     pub(super) fn new(connector: &Connector) -> Result<Self, Refusal> {
-        let field = |option, default| Field {
-            option,
-            column: connector.router(option).unwrap_or(default).to_owned(),
-        };
-        let topic_pattern = Regex::new(&format!("^(?:{})$", connector.topic_pattern()))
-            .map_err(|_| refuse("route.topic.regex", "is invalid, or uses lookaround or a backreference"))?;
-        let router = Self {
-            id: field("table.field.event.id", "id"),
-            key: field("table.field.event.key", "aggregateid"),
-            payload: field("table.field.event.payload", "payload"),
-            event_type: field("table.field.event.type", "type"),
-            route: field("route.by.field", "aggregatetype"),
-            timestamp: Some(field("table.field.event.timestamp", ""))
-                .filter(|field| !field.column.is_empty()),
-            placements: connector.placements()?,
-            ignores_missing_placements: connector.router_is("table.field.additional.missing", "ignore"),
-            topic_replacement: translate_replacement(connector.topic_replacement(), &topic_pattern)
-                .ok_or_else(|| {
-                    refuse(
-                        "route.topic.replacement",
-                        "refers to a group that `route.topic.regex` does not have",
-                    )
-                })?,
-            topic_pattern,
-            topic_prefix: connector.get("topic.prefix").unwrap_or_default().to_owned(),
-            expansion: connector.router_is("table.expand.json.payload", "true").then_some(Expansion {
-                keeps_nulls: connector.router_is("table.json.payload.null.behavior", "optional_bytes"),
-                keeps_empty_arrays: connector
-                    .router_is("table.json.payload.empty.array.behavior", "optional_string"),
-            }),
-            has_tombstones: connector.router_is("route.tombstone.on.empty.payload", "true"),
-            key_converter: Converter::of(connector, "key.converter")?,
-            value_converter: Converter::of(connector, "value.converter")?,
-            header_converter: Converter::of(connector, "header.converter")?,
-        };
-        match router.value_converter {
-            Converter::String if router.expansion.is_some() => {
+        let options = RouterOptions::read(connector)?;
+        let topic_pattern = compile("route.topic.regex", &format!("^(?:{})$", options.topic_pattern))?;
+        let topic_replacement = translate_replacement(&options.topic_replacement, &topic_pattern)
+            .ok_or_else(|| {
+                refuse("route.topic.replacement", "refers to a group that `route.topic.regex` does not have")
+            })?;
+
+        let router = Self { options, topic_pattern, topic_replacement };
+        match router.options.value_converter {
+            Converter::String if router.options.expansion.is_some() => {
                 Err(refuse("table.expand.json.payload", "is supported only with the JSON converter"))
             }
             Converter::String | Converter::Binary if router.has_envelope() => {
                 Err(refuse(PLACEMENT, "has an envelope, which is supported only with the JSON converter"))
             }
             Converter::JsonWithSchema if router.has_envelope() => {
-                connector.resolved("topic.prefix").map(|_| router)
+                connector.resolved(connector.topic_prefix_option()).map(|_| router)
             }
             _ => Ok(router),
         }
     }
 
     fn has_envelope(&self) -> bool {
-        self.placements.iter().any(|placement| !placement.is_header)
+        self.options.placements.iter().any(|placement| !placement.is_header)
     }
 
     /// Fails if no row of `table` could be mapped.
     pub(super) fn check(&self, table: &Table) -> Result<(), Refusal> {
-        for field in [&self.id, &self.key, &self.route] {
-            find(table, field.option, &field.column)?;
+        self.options.check_predicate(&table.schema, &table.name)?;
+
+        let fields = &self.options.fields;
+        for field in [&fields.id, &fields.key, &fields.route] {
+            self.find(table, field.option, &field.column)?;
         }
         for placement in self.placements_of(table) {
-            find(table, PLACEMENT, &placement.column)?;
+            self.find(table, PLACEMENT, &placement.column)?;
         }
-        if let Some(Field { option, column }) = &self.timestamp
-            && !table.columns[find(table, option, column)?].type_name.starts_with("timestamp")
+        if let Some(Field { option, column }) = &fields.timestamp
+            && !table.columns[self.find(table, option, column)?].type_name.starts_with("timestamp")
         {
             return Err(refuse(option, "must name a timestamp column"));
         }
-        self.check_payload(&table.columns[find(table, self.payload.option, &self.payload.column)?])
+        self.check_payload(&table.columns[self.find(table, fields.payload.option, &fields.payload.column)?])
     }
 
     fn check_payload(&self, column: &Column) -> Result<(), Refusal> {
-        match (self.value_converter, column.type_name == "bytea") {
+        let is_bytea = column.type_name == "bytea";
+        match (self.options.value_converter, is_bytea && !self.options.encodes_bytes()) {
+            (Converter::Binary, false) if is_bytea => {
+                Err(refuse("binary.handling.mode", "must be `bytes` for a binary `value.converter`"))
+            }
             (Converter::Binary, false) | (Converter::String, true) => Err(refuse(
                 "value.converter",
                 format_args!("cannot write a payload of type {}", column.type_name),
@@ -125,14 +87,56 @@ impl EventRouter {
     }
 
     fn placements_of(&self, table: &Table) -> impl Iterator<Item = &Placement> {
-        self.placements
+        self.options
+            .placements
             .iter()
-            .filter(|one| !self.ignores_missing_placements || position(table, &one.column).is_some())
+            .filter(|one| !self.options.ignores_missing_placements || position(table, &one.column).is_some())
+    }
+
+    /// Returns the position of a column that Brew can convert.
+    fn find(&self, table: &Table, option: &str, name: &str) -> Result<usize, Refusal> {
+        let found = position(table, name)
+            .ok_or_else(|| refuse(option, format_args!("names {name:?}, which is not a column")))?;
+        let column = &table.columns[found];
+        self.options.check_column(name, &column.type_name)?;
+
+        let unsupported = || {
+            refuse(name, format_args!("is a column of type {}, which Brew cannot convert", column.type_name))
+        };
+        connect_type(column).map(|_| found).ok_or_else(unsupported)
+    }
+
+    fn read<'r>(&self, row: &'r SourceRow<'_>, option: &str, name: &str) -> Result<Typed<'r>, Refusal> {
+        let found = self.find(&row.table, option, name)?;
+        let column = &row.table.columns[found];
+        let value = match row.values.get(found).and_then(Option::as_deref) {
+            Some(text) => from_text(column, text.into())
+                .ok_or_else(|| refuse(name, "has a value that Brew cannot convert"))?,
+            None => default_of(column).unwrap_or(Value::Null),
+        };
+
+        if column.type_name == "bytea" && self.options.encodes_bytes() {
+            let value = match value {
+                Value::Bytes(bytes) => Value::Text(BASE64_STANDARD.encode(bytes).into()),
+                null => null,
+            };
+            return Ok(Typed { schema: Schema::Encoded(column), value });
+        }
+        Ok(Typed { schema: Schema::Column(column), value })
+    }
+
+    fn field<'r>(&self, row: &'r SourceRow<'_>, field: &Field) -> Result<Typed<'r>, Refusal> {
+        self.read(row, field.option, &field.column)
     }
 
     fn record(&self, row: &SourceRow<'_>, event_id: Uuid) -> Result<RawRecord, Refusal> {
-        let Value::Text(route) = self.route.read(row)?.value else {
-            return Err(refuse(self.route.option, "names a column whose value is null or not text"));
+        self.options.check_predicate(&row.table.schema, &row.table.name)?;
+
+        let Value::Text(route) = self.field(row, &self.options.fields.route)?.value else {
+            return Err(refuse(
+                self.options.fields.route.option,
+                "names a column whose value is null or not text",
+            ));
         };
         let topic = self.topic_pattern.replace(&route, &self.topic_replacement).into_owned();
         if !events::topic::is_name(&topic) {
@@ -140,7 +144,7 @@ impl EventRouter {
         }
         Ok(RawRecord {
             topic,
-            key: self.key_converter.write(self.key.read(row)?),
+            key: self.options.key_converter.write(self.field(row, &self.options.fields.key)?),
             value: self.value(row, &route)?,
             headers: self.headers(row, event_id)?,
             timestamp_ms: self.timestamp_ms(row)?,
@@ -148,43 +152,48 @@ impl EventRouter {
     }
 
     fn value(&self, row: &SourceRow<'_>, route: &str) -> Result<Option<Data>, Refusal> {
-        let mut payload = self.payload.read(row)?;
-        if let Schema::Column(column) = payload.schema {
+        let mut payload = self.field(row, &self.options.fields.payload)?;
+        if let Schema::Column(column) | Schema::Encoded(column) = payload.schema {
             self.check_payload(column)?;
         }
         match &payload.value {
-            Value::Null if self.has_tombstones => return Ok(None),
-            Value::Text(text) if self.has_tombstones && text.chars().all(|c| c <= ' ') => return Ok(None),
+            Value::Null if self.options.has_tombstones => return Ok(None),
+            Value::Text(text) if self.options.has_tombstones && text.chars().all(|c| c <= ' ') => {
+                return Ok(None);
+            }
             Value::Text(text) => {
-                let expanded =
-                    self.expansion.and_then(|expansion| expansion.expand(&self.payload.column, text));
+                let expanded = self
+                    .options
+                    .expansion
+                    .and_then(|expansion| expansion.expand(&self.options.fields.payload.column, text));
                 payload = expanded.unwrap_or(payload);
             }
             _ => {}
         }
         if !self.has_envelope() {
-            return Ok(self.value_converter.write(payload));
+            return Ok(self.options.value_converter.write(payload));
         }
         let mut fields = IndexMap::from([("payload".to_owned(), payload.schema)]);
         let mut members = IndexMap::from([("payload".to_owned(), payload.value)]);
         for placement in self.placements_of(&row.table).filter(|placement| !placement.is_header) {
-            let Typed { schema, value } = read(row, PLACEMENT, &placement.column)?;
+            let Typed { schema, value } = self.read(row, PLACEMENT, &placement.column)?;
             fields.insert(placement.name.clone(), schema);
             members.insert(placement.name.clone(), value);
         }
-        let name = format!("{}.{}.{}.{route}.Value", self.topic_prefix, row.table.schema, row.table.name);
+        let name =
+            format!("{}.{}.{}.{route}.Value", self.options.topic_prefix, row.table.schema, row.table.name);
         let schema = Schema::Struct { name: Some(name), is_optional: false, fields };
-        Ok(self.value_converter.write(Typed { schema, value: Value::Struct(members) }))
+        Ok(self.options.value_converter.write(Typed { schema, value: Value::Struct(members) }))
     }
 
     fn headers(&self, row: &SourceRow<'_>, event_id: Uuid) -> Result<Vec<RawHeader>, Refusal> {
         let converted = |name: &str, typed| RawHeader {
             name: name.to_owned(),
-            value: self.header_converter.write(typed),
+            value: self.options.header_converter.write(typed),
         };
-        let mut headers = vec![converted(header::ID, self.id.read(row)?)];
+        let mut headers = vec![converted(header::ID, self.field(row, &self.options.fields.id)?)];
         for placement in self.placements_of(&row.table).filter(|placement| placement.is_header) {
-            headers.push(converted(&placement.name, read(row, PLACEMENT, &placement.column)?));
+            headers.push(converted(&placement.name, self.read(row, PLACEMENT, &placement.column)?));
         }
         let mut add = |name: &str, value: Option<&str>| {
             if let Some(value) = value.filter(|_| headers.iter().all(|header| header.name != name)) {
@@ -192,15 +201,22 @@ impl EventRouter {
             }
         };
         add(header::EVENT_ID, Some(event_id.hyphenated().encode_lower(&mut Uuid::encode_buffer())));
-        add("traceparent", text_of(row, "traceparent"));
-        add("tracestate", text_of(row, "tracestate"));
+
+        // A malformed trace context must not hold up the event.
+        let span_context = text_of(row, &self.options.fields.span_context.column)
+            .filter(|_| text_of(row, "traceparent").is_none())
+            .and_then(|text| java_properties::read(text.as_bytes()).ok())
+            .unwrap_or_default();
+        for name in ["traceparent", "tracestate"] {
+            add(name, span_context.get(name).map(String::as_str).or(text_of(row, name)));
+        }
         Ok(headers)
     }
 
     /// Debezium's default is the time at which it reads the row. The commit time is the same on every replay.
     fn timestamp_ms(&self, row: &SourceRow<'_>) -> Result<i64, Refusal> {
-        if let Some(Field { option, column }) = &self.timestamp
-            && let Some(text) = &row.values[find(&row.table, option, column)?]
+        if let Some(Field { option, column }) = &self.options.fields.timestamp
+            && let Some(text) = &row.values[self.find(&row.table, option, column)?]
         {
             let millis = unix_micros(text).map(|micros| micros / 1000).filter(|millis| *millis > 0);
             return millis
@@ -211,34 +227,29 @@ impl EventRouter {
 
     /// Rows with the same record key get the same aggregate. A row with a null key has its own.
     fn aggregate_id(&self, row: &SourceRow<'_>, event_id: Uuid) -> String {
-        if position(&row.table, &self.key.column).is_none() {
+        if position(&row.table, &self.options.fields.key.column).is_none() {
             return UNKNOWN_KEY.to_owned();
         }
-        match self.key.read(row).map(|key| Converter::String.write(key)) {
+        match self.field(row, &self.options.fields.key).map(|key| Converter::String.write(key)) {
             Ok(None) => format!("no-key-{event_id}"),
             Ok(Some(Data(key))) => shortened(&String::from_utf8_lossy(&key)),
-            Err(_) => shortened(text_of(row, &self.key.column).unwrap_or_default()),
+            Err(_) => shortened(text_of(row, &self.options.fields.key.column).unwrap_or_default()),
         }
     }
 }
 
 impl Router for EventRouter {
     fn route(&self, row: &SourceRow<'_>) -> Event {
-        let id =
-            text_of(row, &self.id.column).and_then(|id| id.parse().ok()).unwrap_or_else(|| derived_id(row));
+        let id = text_of(row, &self.options.fields.id.column)
+            .and_then(|id| id.parse().ok())
+            .unwrap_or_else(|| derived_id(row));
         Event {
             id,
             aggregate_id: self.aggregate_id(row, id),
-            event_type: shortened(text_of(row, &self.event_type.column).unwrap_or_default()),
+            event_type: shortened(text_of(row, &self.options.fields.event_type.column).unwrap_or_default()),
             committed_at: row.committed_at,
             record: self.record(row, id).map_err(|Refusal(cause)| cause),
         }
-    }
-}
-
-impl Field {
-    fn read<'r>(&self, row: &'r SourceRow<'_>) -> Result<Typed<'r>, Refusal> {
-        read(row, self.option, &self.column)
     }
 }
 
@@ -263,27 +274,6 @@ fn position(table: &Table, name: &str) -> Option<usize> {
 
 fn text_of<'r>(row: &'r SourceRow<'_>, name: &str) -> Option<&'r str> {
     row.values.get(position(&row.table, name)?)?.as_deref()
-}
-
-/// Returns the position of a column that Brew can convert.
-fn find(table: &Table, option: &str, name: &str) -> Result<usize, Refusal> {
-    let found = position(table, name)
-        .ok_or_else(|| refuse(option, format_args!("names {name:?}, which is not a column")))?;
-    let column = &table.columns[found];
-    let unsupported =
-        || refuse(name, format_args!("is a column of type {}, which Brew cannot convert", column.type_name));
-    connect_type(column).map(|_| found).ok_or_else(unsupported)
-}
-
-fn read<'r>(row: &'r SourceRow<'_>, option: &str, name: &str) -> Result<Typed<'r>, Refusal> {
-    let found = find(&row.table, option, name)?;
-    let column = &row.table.columns[found];
-    let value = match row.values.get(found).and_then(Option::as_deref) {
-        Some(text) => from_text(column, text.into())
-            .ok_or_else(|| refuse(name, "has a value that Brew cannot convert"))?,
-        None => default_of(column).unwrap_or(Value::Null),
-    };
-    Ok(Typed { schema: Schema::Column(column), value })
 }
 
 /// Translates a Java replacement. In Rust's syntax, `$1_x` would name a group `1_x`, and a backslash escapes nothing.

@@ -21,6 +21,8 @@ pub(super) enum Value<'a> {
 #[derive(Debug, Clone)]
 pub(super) enum Schema<'a> {
     Column(&'a Column),
+    /// A `bytea` column that Debezium reads as a string.
+    Encoded(&'a Column),
     /// An optional type, by the name that the JSON converter writes.
     Plain(&'static str),
     Array(Box<Self>),

@@ -17,7 +17,7 @@ const JSON: &str = "
     value.converter.schemas.enable=false";
 
 /// The cases whose names start with `json` also have the options in [`JSON`].
-pub(crate) const CASES: [Case; 8] = [
+pub(crate) const CASES: [Case; 9] = [
     Case { name: "string", payload_type: "jsonb", options: "" },
     Case {
         name: "string_custom",
@@ -71,10 +71,28 @@ pub(crate) const CASES: [Case; 8] = [
             @route.tombstone.on.empty.payload=true
             @table.fields.additional.placement=Seq:header,flag:header,meta:header",
     },
+    Case {
+        name: "base64",
+        payload_type: "bytea",
+        options: r"
+            //=a comment
+            after.state.only=true
+            binary.handling.mode=base64
+            time.precision.mode=connect
+            provide.transaction.metadata=true
+            producer.override.request.timeout.ms=20000
+            table.include.list=^\\Qpublic.t_base\\E\\d{1\\,2}$
+            predicates=selected
+            predicates.selected.type=org.apache.kafka.connect.transforms.predicates.TopicNameMatches
+            predicates.selected.pattern=base64.public.t_base64
+            @predicate=selected
+            @route.tombstone.on.empty.payload=true
+            @table.fields.additional.placement=blob:header,zoned:header",
+    },
 ];
 
 /// The options that only connector mode supports. These tables also get [`Case::add_defaults`].
-pub(crate) const CONNECTOR_CASES: [Case; 5] = [
+pub(crate) const CONNECTOR_CASES: [Case; 6] = [
     Case {
         name: "json_schemas",
         payload_type: "jsonb",
@@ -121,6 +139,15 @@ pub(crate) const CONNECTOR_CASES: [Case; 5] = [
             table.exclude.list=public.t_(?!byte_array).*
             producer.override.compression.type=lz4
             producer.override.max.request.size=2000000",
+    },
+    Case {
+        name: "json_base64",
+        payload_type: "bytea",
+        options: "
+            value.converter.schemas.enable=true
+            binary.handling.mode=base64
+            time.precision.mode=adaptive_time_microseconds
+            @table.fields.additional.placement=at:header,at3:header",
     },
 ];
 

@@ -2,6 +2,7 @@
 
 mod gaps;
 mod handover;
+mod options;
 mod spill;
 mod stream;
 mod topics;
