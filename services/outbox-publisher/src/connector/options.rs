@@ -205,6 +205,10 @@ impl Connector {
         }))
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.options.keys().map(String::as_str)
+    }
+
     pub(crate) fn slot(&self) -> &str {
         self.get("slot.name").unwrap_or("debezium")
     }
