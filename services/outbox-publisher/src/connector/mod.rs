@@ -1,12 +1,16 @@
 //! Understands a Debezium connector's configuration. [`mod@file`] and [`options`] read it, for both connector mode and
 //! `bridge --debezium`. [`router`] maps rows in connector mode.
 
+pub(crate) mod comparison;
 mod converter;
+pub(crate) mod dry_run;
 mod expand;
 mod file;
 pub(crate) mod handover;
 pub(crate) mod options;
+pub(crate) mod prerequisites;
 mod router;
+mod sample;
 pub(crate) mod router_options;
 mod source;
 mod table_lists;

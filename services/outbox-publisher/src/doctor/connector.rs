@@ -5,21 +5,23 @@ use std::collections::BTreeSet;
 use outbox::{
     Error, SessionOptions,
     internal::{
-        connector::{check_spill_grant, status},
+        check_standby_names,
+        connector::{SPILLED_HEADER, check_spill_grant, check_state_is_kept, is_spill, status},
         own_schema,
     },
 };
 use tokio_postgres::Client;
 
 use super::report::Report;
-use crate::connector::Source;
-
-/// Whether the schema `$1` has an outbox, and whether this login could install one there.
-const INSTALLATION: &str = "
-    select exists (select from pg_proc where proname = 'outbox_set_source' and pronamespace = home) as exists,
-           coalesce(has_schema_privilege(home, 'create'), has_database_privilege(current_database(), 'create'))
-               as can_create
-      from to_regnamespace(quote_ident($1)) home";
+use crate::{
+    connector::{
+        Source,
+        comparison::{self, Verdict},
+        handover::inspect_source,
+        prerequisites::is_installed,
+    },
+    settings::AllSettings,
+};
 
 /// Returns whether the outbox needs the other checks. It does not if the publisher's first start will install it.
 pub(super) async fn check(
@@ -30,11 +32,22 @@ pub(super) async fn check(
     report: &mut Report,
 ) -> Result<bool, Error> {
     check_stream(client, report).await?;
+    match check_state_is_kept(client).await {
+        Err(Error::NotReadyForCdc { what, fix }) => report.problem(what, fix),
+        result => result?,
+    }
+    if source.is_some() || is_spill(client).await? {
+        match check_standby_names(client).await {
+            Err(Error::NotReadyForCdc { what, fix }) => report.warning(what, fix),
+            result => result?,
+        }
+    }
+
     let Some(source) = source else { return Ok(true) };
     let inspect = async {
         outbox::Changes::check_connection(session).await?;
         check_spill_grant(client).await?;
-        source.inspect(client).await
+        source.inspect(client, session).await
     };
     let found = match inspect.await {
         Err(Error::NotReadyForCdc { what, fix }) => {
@@ -49,10 +62,38 @@ pub(super) async fn check(
     if !found.is_taken_over {
         report.warning("Brew has not taken over the slot", "stop the connector, and start outbox-publisher");
     }
-    // The catalogs also show an outbox that this login may not use.
-    let schema = own_schema(client, &session.url).await?;
-    let installation = client.query_one(INSTALLATION, &[&schema]).await?;
-    Ok(installation.try_get("exists")? || !installation.try_get::<_, bool>("can_create")?)
+
+    let schema = own_schema(client, &session.url).await?.unwrap_or_default();
+    is_installed(client, &schema).await
+}
+
+/// Reports an installed outbox that the takeover would refuse as its spill.
+pub(super) async fn check_unused(client: &Client, report: &mut Report) -> Result<(), Error> {
+    if is_spill(client).await? {
+        return Ok(());
+    }
+    let has_events = format!("select from outbox where headers -> '{SPILLED_HEADER}' is null limit 1");
+    if !client.query_typed(&has_events, &[]).await?.is_empty()
+        || !outbox::bridge::bridges(client).await?.is_empty()
+    {
+        let fix = "give each connector its own ?schema= in the database URL";
+        report.problem("this outbox already has other writers", fix);
+    }
+    Ok(())
+}
+
+/// Before the takeover, compares Brew's records with the connector's.
+pub(super) async fn check_records(all: &AllSettings, name: &str, report: &mut Report) -> Result<(), Error> {
+    let mut inspected = inspect_source(all, name).await?;
+    if inspected.found.is_taken_over {
+        return Ok(());
+    }
+    match comparison::compare(all, name, &mut inspected).await? {
+        Verdict::Same(found) => report.ok(found),
+        Verdict::Unsure(found) => report.warning(found, comparison::UNSURE_FIX),
+        Verdict::Different(found) => report.problem(found, comparison::CONVERTER_FIX),
+    }
+    Ok(())
 }
 
 async fn check_stream(client: &Client, report: &mut Report) -> Result<(), Error> {

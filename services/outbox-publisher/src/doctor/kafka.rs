@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use events::topic;
-use messaging::{admin, internal::topic_settings};
+use messaging::{
+    admin,
+    internal::{forbids_topic_creation, topic_settings},
+};
 use relay::Delivery;
 
 use super::report::Report;
@@ -54,6 +57,11 @@ pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: 
                 format_args!("topic {name} does not exist yet"),
                 "a publisher creates it, if its Kafka login may create topics",
             ),
+            _ if all.connectors.len() == settings.sources.len() && !forbids_topic_creation(kafka) => report
+                .warning(
+                    format_args!("topic {name} does not exist yet"),
+                    "create it, unless the connector's `topic.creation` options or the broker will",
+                ),
             _ => {
                 let option = outbox.map_or(format!("--topic {name}"), |outbox| format!("--outbox {outbox}"));
                 report.problem(

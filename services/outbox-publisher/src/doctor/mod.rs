@@ -56,10 +56,30 @@ pub async fn check_all(loaded: Result<AllSettings, settings::Error>, topics: &[S
             check_outboxes(&all, &mut topics, &mut report).await;
             report.subject = "kafka".to_owned();
             kafka::check(&all, &topics, &mut report).await;
+            // The comparison needs both Postgres and Kafka.
+            if report.problem_count() == 0 {
+                for name in all.connectors.keys() {
+                    report.subject = format!("sources.{name}");
+                    if let Err(error) = connector::check_records(&all, name, &mut report).await {
+                        report.problem(telemetry::chain(&error), postgres::CONNECTION_FIX);
+                    }
+                }
+            }
         }
     }
     report.print(json);
     report.problem_count()
+}
+
+/// Checks the database and the topics of the source `name`, and returns each problem with its fix.
+pub(crate) async fn problems_of(all: &AllSettings, name: &str) -> Vec<String> {
+    let outbox = Outbox { name: name.to_owned(), source: all.base.sources[name].clone(), pattern: None };
+    let mut checker = Checker::new(all);
+    checker.check(&outbox).await;
+
+    let mut results = checker.finish();
+    kafka::check(all, &results.topics, &mut results.report).await;
+    results.report.into_problems()
 }
 
 /// Checks every outbox, and extends `topics` with the Kafka topics that they use. For the tenants of a pattern, reports

@@ -121,7 +121,7 @@ impl<'s> Checker<'s> {
         let client = &mut connections.direct;
         if settings.upkeep.enabled {
             check_ownership(client, report).await?;
-            replication::check(client, report).await?;
+            replication::check(client, connector, report).await?;
         }
         for hidden in outbox::hidden_tables(client, &texts(client, OUTBOX_SCHEMA).await?.concat()).await? {
             report.warning(hidden, HIDDEN_TABLE_FIX);
@@ -129,7 +129,7 @@ impl<'s> Checker<'s> {
         flow::check(client, report).await?;
         topics.extend(texts(client, TOPICS_IN_USE).await?);
         match source.delivery {
-            Delivery::AtLeastOnce if connector.is_some() => {}
+            Delivery::AtLeastOnce if connector.is_some() => connector::check_unused(client, report).await?,
             Delivery::AtLeastOnce => check_cdc(client, settings, source, report).await?,
             Delivery::ExactlyOnce => topics.extend([exactly_once::check(client, settings, report).await?]),
         }
@@ -172,6 +172,7 @@ async fn check_cdc(
     }
     let ready = async {
         outbox::check_stream(client).await?.usable()?;
+        outbox::internal::check_standby_names(client).await?;
         outbox::Changes::check_connection(&settings.direct_session(source)).await
     };
     match ready.await {

@@ -60,6 +60,11 @@ impl Report {
         self.findings.iter().filter(|finding| finding.level == Level::Problem).count()
     }
 
+    pub(super) fn into_problems(self) -> Vec<String> {
+        let problems = self.findings.into_iter().filter(|finding| finding.level == Level::Problem);
+        problems.map(|problem| format!("{}: {}", problem.found, problem.fix.unwrap_or_default())).collect()
+    }
+
     pub(super) fn print(&self, json: bool) {
         print_line(Finding::format_all(&self.findings, json));
     }

@@ -1,5 +1,6 @@
 //! What Brew checks and reports before it takes a connector's slot.
 
+use messaging::{Headers, Record};
 use testkit::{http_get, run_to_end, until};
 
 use crate::{captured::Captured, common::PROGRAM};
@@ -27,7 +28,9 @@ async fn dry_run_prints_samples_and_warnings_and_changes_nothing() {
         );
     }
     let output = fixture.command("--dry-run").await.unwrap();
-    for text in ["`slot.drop.on.stop` drops", "snapshot may be unfinished", "difference: "] {
+    for text in
+        ["`slot.drop.on.stop` drops", "snapshot may be unfinished", "difference: ", "could be compared"]
+    {
         assert!(output.contains(text), "{output}");
     }
     assert_eq!(fixture.database.number(BREW_SCHEMAS).await, 0);
@@ -135,4 +138,139 @@ async fn bridge_hands_over_only_when_every_captured_table_is_bridged_and_reports
     assert!(first.contains("parks every sampled row") && first.contains("public.second"), "{first}");
     assert!(!first.contains("Stop the connector"), "{first}");
     assert!(fixture.command("bridge --table second").await.unwrap().contains("Stop the connector"));
+}
+
+#[tokio::test]
+async fn dry_run_fails_until_the_login_could_take_over() {
+    let mut fixture = Captured::new("").await;
+    let name = fixture.database.name().to_owned();
+    fixture
+        .execute(&format!(
+            "create role {name} login replication password 'p'; grant select on outbox to {name}"
+        ))
+        .await;
+    fixture.insert(1, &["a"]).await;
+    fixture.application.url = format!("postgres://{name}:p@{}", fixture.url.split_once('@').unwrap().1);
+    assert_refused(&fixture, "grant create on database").await;
+
+    fixture.execute(&format!("grant create on database {name} to {name}")).await;
+    fixture.configure("plugin.name=decoderbufs");
+    assert_refused(&fixture, "only the owner of public.outbox").await;
+
+    fixture.configure("");
+    fixture.command("--dry-run").await.unwrap();
+    assert_eq!(fixture.published().await, "a=1");
+}
+
+#[tokio::test]
+async fn dry_run_refuses_a_schema_that_is_in_use() {
+    let fixture = Captured::new("create schema brew; create table brew.outbox ()").await;
+    assert_refused(&fixture, "already has a table outbox").await;
+
+    fixture.execute("drop table brew.outbox").await;
+    fixture.command("migrate").await.unwrap();
+    fixture
+        .execute("insert into brew.outbox (aggregate_id, topic, payload) values ('a', 'TOPIC', '{}')")
+        .await;
+    assert_refused(&fixture, "already has other writers").await;
+}
+
+#[tokio::test]
+async fn dry_run_needs_kafka() {
+    let fixture = Captured::new("").await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let brokers = silent.local_addr().unwrap().to_string();
+    let settings = [
+        ("DATABASE_URL", fixture.url.as_str()),
+        ("KAFKA_BROKERS", &brokers),
+        ("BREW__RELAY__CONNECT_TIMEOUT_MS", "2000"),
+    ];
+    let run =
+        run_to_end(PROGRAM, &["--dry-run", "--debezium", fixture.file.path().to_str().unwrap()], &settings)
+            .await;
+    assert!(
+        !run.status.success() && String::from_utf8_lossy(&run.stdout).contains("KAFKA_BROKERS"),
+        "{run:?}"
+    );
+}
+
+#[tokio::test]
+async fn subscription_to_all_tables_prevents_the_handover() {
+    let fixture = Captured::new("create publication everything for all tables").await;
+    let name = format!("{}_copy", fixture.database.name());
+    fixture.execute(&format!("select pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
+    let subscriber = testkit::database(Vec::new()).await;
+    let subscribe = format!(
+        "create subscription {name} connection '{}' publication everything with (connect = false);
+         alter subscription {name} enable",
+        fixture.database.url
+    );
+    subscriber.execute(&subscribe).await;
+    fixture
+        .until_true(&format!("(select active from pg_replication_slots where slot_name = '{name}')"))
+        .await;
+
+    let results = [fixture.command("--dry-run").await, fixture.command("--exit-when-drained").await];
+    subscriber.execute(&format!("drop subscription {name}")).await;
+    for result in results {
+        assert!(result.unwrap_err().contains("would stop the subscription"));
+    }
+    assert_eq!(fixture.database.number(BREW_SCHEMAS).await, 0);
+}
+
+#[tokio::test]
+async fn slot_name_can_start_with_a_digit_and_have_the_maximum_length() {
+    let fixture = Captured::new("").await;
+    let slot = format!("1{:_<62}", fixture.database.name());
+    fixture.execute(&format!("select pg_copy_logical_replication_slot(current_database(), '{slot}')")).await;
+    fixture.configure(&format!("slot.name={slot}"));
+    fixture.insert(1, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=1");
+
+    fixture.configure("");
+    assert_refused(&fixture, "belongs to the slot 1").await;
+}
+
+#[tokio::test]
+async fn doctor_accepts_debeziums_default_publication() {
+    let fixture = Captured::new("").await;
+    fixture.command("--exit-when-drained").await.unwrap();
+    let report = fixture.command("doctor").await.unwrap();
+    assert!(!report.contains("upkeep.enabled"), "{report}");
+}
+
+#[tokio::test]
+async fn dry_run_compares_its_records_with_those_in_the_topic() {
+    let fixture = Captured::new("").await;
+    let id = uuid::Uuid::from_u128(1).to_string();
+    let from_debezium = Record {
+        topic: &fixture.topic,
+        key: br#"{"schema":{"type":"string","optional":false},"payload":"a"}"#,
+        payload: b"{}",
+        headers: Headers::default().with("id", &id),
+    };
+    let headers = Headers::default().with("id", &id).with("event-id", &id);
+    let from_brew = Record { payload: br#""{}""#, headers, ..from_debezium.clone() };
+    testkit::send(&fixture.kafka, vec![from_debezium, from_brew]).await;
+    let json = "org.apache.kafka.connect.json.JsonConverter";
+    let configure = |option: &str| {
+        fixture.configure(&format!("@route.topic.replacement=TOPIC$1\nkey.converter={json}\n{option}"));
+    };
+
+    // The table is empty, as it is if the application deletes each row at once.
+    configure("key.converter.schemas.enable=false");
+    assert_refused(&fixture, "its key is JSON with a schema, but Brew would send a quoted").await;
+    configure(&format!("value.converter={json}"));
+    assert_refused(&fixture, "its value is plain").await;
+
+    fixture.execute(&format!("insert into outbox values ('{id}', '', 'a', 'made', '{{}}')")).await;
+    configure("@table.field.event.key=type");
+    assert!(fixture.command("doctor").await.unwrap_err().contains(r#""payload":"made""#));
+    configure("");
+    assert!(fixture.command("--dry-run").await.unwrap().contains("1 of the connector's records"));
+}
+
+async fn assert_refused(fixture: &Captured, reason: &str) {
+    let output = fixture.command("--dry-run").await.unwrap_err();
+    assert!(output.contains(reason) && !output.contains("to switch"), "{output}");
 }
