@@ -12,7 +12,7 @@ mod stream;
 use std::{sync::Arc, time::Duration};
 
 use outbox::internal::{
-    connector::{Definition, Leader, take_over},
+    connector::{Definition, Leader, awaits_connector, take_over},
     own_schema,
 };
 use telemetry::internal::Repeats;
@@ -39,21 +39,44 @@ pub struct Connector {
     pub topic_groups: Vec<messaging::internal::TopicGroup>,
 }
 
+enum Takeover {
+    Done,
+    /// The connector is still running, which is a normal part of a handover. The error names the next step.
+    Waiting(outbox::Error),
+}
+
 /// Waits until the connector has stopped and the spill exists.
 pub(crate) async fn await_takeover(setup: &Config, connector: &Connector) {
     let errors = Repeats::default();
-    while let Err(error) = try_takeover(setup, connector).await {
-        report_failure(setup, &error, &errors);
+    let mut logged_step = String::new();
+    loop {
+        match try_takeover(setup, connector).await {
+            Ok(Takeover::Done) => return,
+            Ok(Takeover::Waiting(reason)) => {
+                let step = reason.to_string();
+                setup.health.not_ready(health_part(setup), &step);
+                if step != logged_step {
+                    tracing::info!(source = setup.source.name, "{step}");
+                    logged_step = step;
+                }
+            }
+            Err(error) => report_failure(setup, &error, &errors),
+        }
         sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn try_takeover(setup: &Config, connector: &Connector) -> Result<(), outbox::Error> {
+async fn try_takeover(setup: &Config, connector: &Connector) -> Result<Takeover, outbox::Error> {
     let session = setup.options.direct_session(&setup.source);
     let mut client = outbox::internal::connect_for_relay(&session).await?;
     let schema = own_schema(&client, &session.url).await?;
     let migrations = outbox::migrations(&connector.outbox_name);
-    take_over(&mut client, &connector.definition, &migrations, schema.as_deref()).await
+
+    let is_waiting = awaits_connector(&client, &connector.definition).await?;
+    match take_over(&mut client, &connector.definition, &migrations, schema.as_deref()).await {
+        Err(reason @ outbox::Error::NotReadyForCdc { .. }) if is_waiting => Ok(Takeover::Waiting(reason)),
+        result => result.map(|()| Takeover::Done),
+    }
 }
 
 /// Publishes the stream and the spill until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the
@@ -93,7 +116,9 @@ async fn keep_streaming(setup: &Config, connector: &Connector, stop: &Cancellati
         gauges.record_leading(false);
         let lead = async {
             // The takeover is repeated, because an operator may have emptied the outbox's tables.
-            try_takeover(setup, connector).await?;
+            if let Takeover::Waiting(reason) = try_takeover(setup, connector).await? {
+                return Err(reason);
+            }
             let mut leader = Leader::acquire(&session, &connector.definition, stand_by).await?;
             let reader = leader.open(&session).await?;
             Ok(stream::Stream::new(setup, &*connector.router, leader, reader, stop))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use testkit::until;
+use tokio_postgres::error::SqlState;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -112,4 +113,69 @@ async fn connector_mode_takes_the_slot_only_after_debezium_has_stopped_and_hands
     };
     let ((), _debezium) = tokio::join!(fixture.write_until(&stop), hand_over);
     fixture.assert_complete_and_ordered(&until_delivered().await).await;
+}
+
+#[tokio::test]
+async fn one_event_completes_the_handover_from_an_idle_decoderbufs_connector() {
+    let fixture = Bridged::new(DEBEZIUM_TABLE).await;
+    // Recent versions of Postgres load only the plugins in this setting.
+    if fixture
+        .database
+        .number("select count(*) from pg_settings where name = 'output_plugin_libraries'")
+        .await
+        > 0
+    {
+        let name = fixture.database.name();
+        fixture
+            .execute(&format!("alter database {name} set output_plugin_libraries = pgoutput, decoderbufs"))
+            .await;
+    }
+    let client = fixture.database.client().await;
+    let create_slot = "select pg_create_logical_replication_slot('idle', 'decoderbufs')";
+    if let Err(error) = client.batch_execute(create_slot).await {
+        assert_eq!(error.code(), Some(&SqlState::UNDEFINED_FILE), "{error:?}");
+        return testkit::not_run("Postgres lacks the plugin decoderbufs");
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let routing = "transforms.outbox.route.topic.replacement=${routedByValue}";
+    std::fs::write(
+        &file,
+        connector_properties("idle", "outbox").replace("pgoutput", "decoderbufs") + routing,
+    )
+    .unwrap();
+    let deliver = async |payload: &str| {
+        fixture
+            .execute(&format!("insert into outbox values (default, 'TOPIC', 'a', 'made', '{payload}')"))
+            .await;
+        until("the event", async || {
+            testkit::read(&fixture.topic)
+                .await
+                .into_iter()
+                .find(|record| record.payload == payload.as_bytes())
+        })
+        .await
+    };
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let until_logged = async |text: &str| {
+        until(text, async || std::fs::read_to_string(&log).ok().filter(|all| all.contains(text))).await
+    };
+
+    let debezium = Connect::start(&fixture.database, &[file.path().into()], "offset.flush.interval.ms=500");
+    deliver("1").await;
+    let arguments = format!("--debezium {}", file.path().display());
+    let dry_run = fixture.run(&format!("{arguments} --dry-run")).await.unwrap();
+
+    let script = format!("unset RUST_LOG; exec \"$0\" {arguments} >{} 2>&1", log.path().display());
+    let brokers = testkit::kafka().brokers;
+    let settings = [("DATABASE_URL", fixture.url.as_str()), ("KAFKA_BROKERS", &brokers)];
+    let _publisher = testkit::Service::start("sh", &["-c", &script, crate::common::PROGRAM], &settings);
+    until_logged("keep the connector running").await;
+    deliver("2").await;
+    until_logged("Brew's slot is ready").await;
+    drop(debezium);
+
+    assert!(deliver("3").await.header("event-id").is_some());
+    let logged = until_logged("streaming").await;
+    assert!(!logged.contains("ERROR"), "{logged}");
+    assert!(dry_run.contains("1 of the connector's records"), "{dry_run}");
 }
