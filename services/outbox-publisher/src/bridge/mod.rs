@@ -185,11 +185,13 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     }
     let mapping = match &connector {
         Some(connector) => {
-            tables::check_capture(&client, connector, schema.as_deref().unwrap_or("public")).await?;
             let comment = if options.sql { "-- " } else { "" };
-            for warning in connector.warnings.iter().flat_map(|warning| warning.split(['\n', '\r'])) {
+            let warnings = connector.warnings.iter().chain(&connector.objections);
+            for warning in warnings.flat_map(|warning| warning.split(['\n', '\r'])) {
                 print_line(format_args!("{comment}warning: {warning}"));
             }
+
+            tables::check_capture(&client, connector, schema.as_deref().unwrap_or("public")).await?;
             bridge.pause_if_slot_exists(connector.slot());
             connector_mapping(&client, connector, bridge.table()).await?
         }

@@ -24,7 +24,7 @@ impl Converter {
     /// Returns the converter that is configured in `option`, for example in `key.converter`.
     pub(crate) fn of(connector: &Connector, option: &str) -> Result<Self, Refusal> {
         let schemas = connector.get(&format!("{option}.schemas.enable"));
-        match connector.get(option).map(short_name) {
+        match connector.get(option).and_then(|class| class.rsplit('.').next()) {
             None if option == "header.converter" => Ok(Self::String),
             None => Err(refuse(
                 option,
@@ -60,16 +60,6 @@ impl Converter {
             (_, Value::Text(text)) => text.into_owned().into_bytes(),
             (_, number_or_boolean) => json(&number_or_boolean),
         }))
-    }
-}
-
-/// Removes the package from a class of Kafka or Debezium. Another vendor's class of that name may write other bytes.
-fn short_name(class: &str) -> &str {
-    let is_known =
-        class.starts_with("org.apache.kafka.connect.") || class.starts_with("io.debezium.converters.");
-    match class.rsplit_once('.') {
-        Some((_, name)) if is_known => name,
-        _ => class,
     }
 }
 

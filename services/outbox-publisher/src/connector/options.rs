@@ -6,7 +6,11 @@ use std::{collections::BTreeMap, net::Ipv6Addr, path::Path};
 
 use outbox::internal::connector::Definition;
 
-use super::{Refusal, file, refuse, router_options::Fields, table_lists::table_pattern};
+use super::{
+    Converter, Refusal, file, refuse,
+    router_options::{Fields, PLACEMENT},
+    table_lists::table_pattern,
+};
 
 /// The options that Brew reads, apart from the router's.
 const APPLIED: &str = "
@@ -82,6 +86,9 @@ pub(crate) struct Connector {
     table_pattern: String,
     /// What an operator should know before replacing the connector.
     pub(crate) warnings: Vec<String>,
+    /// Where Brew would differ from the connector. These prevent a takeover, but must not stop a deployment that an
+    /// earlier version of Brew has started with the same file.
+    pub(crate) objections: Vec<String>,
 }
 
 /// Leaves out the options, which contain a password.
@@ -97,8 +104,13 @@ impl Connector {
         let unreadable = |error| Refusal(format!("cannot read {}: {error}", path.display()));
         let options = file::parse(&std::fs::read(path).map_err(unreadable)?).map_err(Refusal)?;
         let router_prefix = format!("transforms.{}.", options.get("transforms").map_or("", |name| name));
-        let mut connector =
-            Self { options, router_prefix, table_pattern: String::new(), warnings: Vec::new() };
+        let mut connector = Self {
+            options,
+            router_prefix,
+            table_pattern: String::new(),
+            warnings: Vec::new(),
+            objections: Vec::new(),
+        };
         if connector.get("connector.class").is_some_and(|class| !class.ends_with("PostgresConnector")) {
             return Err(refuse("connector.class", "must be Debezium's PostgresConnector"));
         }
@@ -110,25 +122,23 @@ impl Connector {
         }
 
         connector.classify()?;
-        connector.check_names()?;
-        connector.table_pattern = table_pattern(&connector)?;
+        if connector.slot().is_empty()
+            || !connector.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        {
+            return Err(refuse("slot.name", "must have only letters, digits and underscores"));
+        }
+
+        let mut objections = connector.find_objections();
+        connector.table_pattern = table_pattern(&connector, &mut objections);
+        connector.objections = objections;
         connector.warn_of_omissions();
         Ok(connector)
     }
 
     fn classify(&mut self) -> Result<(), Refusal> {
-        let is_version_1 = self.is_version_1();
         let mut refused = Vec::new();
         for (name, value) in &mut self.options {
             let in_router = name.strip_prefix(&self.router_prefix).unwrap_or_default();
-            let is_outdated = is_listed(VERSION_1_LISTS, name) || is_listed(VERSION_1_IN_ROUTER, in_router);
-            if is_version_1 && is_outdated {
-                return Err(refuse(
-                    name,
-                    "affects the records of Debezium 1; use the option that replaced it",
-                ));
-            }
-
             if is_listed(APPLIED, name) || is_listed(APPLIED_IN_ROUTER, in_router) {
                 let resolved = file::resolve(value, in_router == "route.topic.replacement");
                 let fallback = is_listed(UNUSED_BY_BRIDGE, name).then(|| value.clone());
@@ -154,16 +164,50 @@ impl Connector {
         }
     }
 
-    fn check_names(&self) -> Result<(), Refusal> {
-        if self.slot().is_empty() || !self.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-            return Err(refuse("slot.name", "must have only letters, digits and underscores"));
+    fn find_objections(&self) -> Vec<String> {
+        let objection = |name: &str| self.broken_rule(name).map(|rule| refuse(name, rule).0);
+        self.names().filter_map(objection).collect()
+    }
+
+    fn broken_rule(&self, name: &str) -> Option<&'static str> {
+        let in_router = name.strip_prefix(&self.router_prefix).unwrap_or_default();
+        if is_listed(VERSION_1_LISTS, name) || is_listed(VERSION_1_IN_ROUTER, in_router) {
+            return self.is_version_1().then_some("affects the records of Debezium 1, but Brew ignores it");
         }
 
-        let publication = self.definition().publication;
-        if publication.is_empty() || publication.contains([',', '"', ' ']) {
-            return Err(refuse("publication.name", "must be one name, without quotes or spaces"));
+        let value = self.get(name)?;
+        let lowercase = file::resolve(value, false).as_deref().unwrap_or(value).to_ascii_lowercase();
+        let never_streams = "keeps the connector from streaming, but Brew streams";
+        match name {
+            "slot.stream.params" if !lowercase.is_empty() => {
+                Some("may filter the stream, but Brew ignores it")
+            }
+            "snapshot.mode" if lowercase == "initial_only" => Some(never_streams),
+            "snapshot.mode.configuration.based.start.stream" if lowercase == "false" => Some(never_streams),
+            "database.initial.statements" | "driver.initial.statements" => lowercase
+                .split(';')
+                .any(|statement| statement.split_whitespace().next().is_some_and(|word| word != "set"))
+                .then_some("has a statement that could write rows, but Brew does not run it"),
+            "key.converter" | "value.converter" | "header.converter" if is_foreign_class(value) => {
+                Some("names another vendor's class, which may write other bytes than Brew")
+            }
+            "publication.name" if value.is_empty() || value.contains([',', '"', ' ']) => {
+                Some("must be one name, without quotes or spaces")
+            }
+            "plugin.name" if lowercase == "pgoutput" && value != lowercase => {
+                Some("must be in lower case for Brew to reuse the slot; do not change it after the takeover")
+            }
+            "database.server.name" if self.lacks_envelope_prefix() => {
+                Some("names the envelope's schema in Debezium 1, but Brew reads `topic.prefix`")
+            }
+            _ => None,
         }
-        Ok(())
+    }
+
+    fn lacks_envelope_prefix(&self) -> bool {
+        self.get(self.topic_prefix_option()).is_none()
+            && self.router(PLACEMENT).is_some_and(|list| list.to_ascii_lowercase().contains(":envelope"))
+            && matches!(Converter::of(self, "value.converter"), Ok(Converter::JsonWithSchema))
     }
 
     /// Warns of what the connector does besides sending the outbox's records.
@@ -186,8 +230,13 @@ impl Connector {
         self.get("topic.prefix").is_none() && self.get("database.server.name").is_some()
     }
 
+    /// Only a predicate needs the old name. Elsewhere, it would rename the envelope's schema in a running deployment.
     pub(super) fn topic_prefix_option(&self) -> &'static str {
-        if self.is_version_1() { "database.server.name" } else { "topic.prefix" }
+        if self.is_version_1() && self.router("predicate").is_some() {
+            "database.server.name"
+        } else {
+            "topic.prefix"
+        }
     }
 
     pub(crate) fn get(&self, option: &str) -> Option<&str> {
@@ -224,7 +273,7 @@ impl Connector {
 
     pub(crate) fn definition(&self) -> Definition {
         // Debezium's default plugin is decoderbufs.
-        let is_pgoutput = self.get("plugin.name").is_some_and(|name| name.eq_ignore_ascii_case("pgoutput"));
+        let is_pgoutput = self.get("plugin.name") == Some("pgoutput");
         let own_name = (!is_pgoutput).then(|| format!("{:.58}_brew", self.slot()));
 
         let fields = Fields::read(self);
@@ -236,12 +285,11 @@ impl Connector {
 
         Definition {
             predecessor: own_name.is_some().then(|| self.slot().to_owned()),
-            // Debezium does not quote the name, so Postgres folds its case.
             publication: own_name
                 .as_deref()
                 .or(self.get("publication.name"))
                 .unwrap_or("dbz_publication")
-                .to_ascii_lowercase(),
+                .to_owned(),
             slot: own_name.unwrap_or_else(|| self.slot().to_owned()),
             table_pattern: self.table_pattern.clone(),
             required_columns,
@@ -261,15 +309,6 @@ fn is_harmless_value(name: &str, in_router: &str, value: &str) -> Option<bool> {
     Some(match name {
         // Updates, deletes and truncations are no events anyway.
         "skipped.operations" => !value.contains(['c', '$']),
-        // A parameter such as `origin=none` filters the stream.
-        "slot.stream.params" => value.is_empty(),
-        // Such a connector never streams.
-        "snapshot.mode" => value != "initial_only",
-        "snapshot.mode.configuration.based.start.stream" => value != "false",
-        // Any statement but SET could write rows.
-        "database.initial.statements" | "driver.initial.statements" => value
-            .split(';')
-            .all(|statement| matches!(statement.split_whitespace().next(), None | Some("set"))),
         _ => {
             let (_, default) = DEFAULT_ONLY.iter().find(|(list, _)| is_listed(list, name))?;
             value == *default
@@ -277,14 +316,20 @@ fn is_harmless_value(name: &str, in_router: &str, value: &str) -> Option<bool> {
     })
 }
 
+/// A name without a package is Connect's alias for a class.
+fn is_foreign_class(class: &str) -> bool {
+    class.contains('.') && !is_listed("org.apache.kafka.connect. io.debezium.converters.", class)
+}
+
 /// Debezium pastes `hostname` into a JDBC URL, so it may have brackets, ports or parameters.
 fn libpq_host(hostname: &str) -> Result<String, Refusal> {
     let host = hostname.trim_matches(['[', ']']);
-    let is_name = !host.is_empty() && !host.contains([':', '?']);
-    if is_name || host.parse::<Ipv6Addr>().is_ok() {
+    let is_valid =
+        |one: &str| one.starts_with('/') || !one.contains([':', '?']) || one.parse::<Ipv6Addr>().is_ok();
+    if host.split(',').all(is_valid) {
         return Ok(host.to_owned());
     }
-    Err(refuse("database.hostname", "must have only host names or one address; set DATABASE_URL instead"))
+    Err(refuse("database.hostname", "must have only host names or addresses; set DATABASE_URL instead"))
 }
 
 fn unresolved(option: &str) -> Refusal {

@@ -32,7 +32,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn read(path: &Path) -> Result<Self, Refusal> {
-        let connector = Connector::read(path)?;
+        let mut connector = Connector::read(path)?;
         for option in [
             "plugin.name",
             "publication.name",
@@ -41,11 +41,15 @@ impl Source {
         ] {
             connector.resolved(option)?;
         }
-        Ok(Self {
-            router: Arc::new(EventRouter::new(&connector)?),
-            topic_groups: topic_groups::read(&connector)?,
-            connector,
-        })
+
+        let topic_groups = match topic_groups::read(&connector) {
+            Ok(groups) => groups,
+            Err(refusal) => {
+                connector.objections.push(format!("{refusal}; new topics would get the broker's defaults"));
+                vec![topic_groups::broker_defaults(&connector)?]
+            }
+        };
+        Ok(Self { router: Arc::new(EventRouter::new(&connector)?), topic_groups, connector })
     }
 
     pub(crate) fn for_relay(&self) -> relay::internal::Connector {

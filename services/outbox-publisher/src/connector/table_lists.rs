@@ -2,7 +2,7 @@
 
 use regex::{Captures, Regex};
 
-use super::{Refusal, options::Connector, refuse};
+use super::{options::Connector, refuse};
 
 /// The parts of a Java pattern that need a decision. The first alternative that matches applies.
 const SYNTAX: &str = r"(?x)
@@ -15,27 +15,35 @@ const SYNTAX: &str = r"(?x)
     # Other escapes, nested classes, flags, possessive quantifiers and large counts differ in Postgres.
     | \\ | \[ | \(\? | [*+?}]\+ | \{[\d,]*\d{3}";
 
+/// Captures the Java syntax that Postgres rejects. The first two alternatives skip escapes and classes.
+const JAVA_ONLY: &str = r"(?x) \\[^Q] | \[ (?: \\. | [^\]] )* \] | ( \\Q | \(\?i\) | \(\?<\w | \{\d+\\, )";
+
 /// Combines the four lists into one regular expression for `schema.table`.
-pub(super) fn table_pattern(connector: &Connector) -> Result<String, Refusal> {
+pub(super) fn table_pattern(connector: &Connector, objections: &mut Vec<String>) -> String {
     let mut combined = "^".to_owned();
     for option in ["schema.include.list", "schema.exclude.list", "table.include.list", "table.exclude.list"] {
         let Some(list) = connector.get(option).filter(|list| !list.is_empty()) else { continue };
         let is_schema = option.starts_with("schema");
 
-        let mut patterns = Vec::new();
-        for entry in split(list) {
-            let unsupported = || {
-                let rule = "is invalid, or uses syntax that differs in Postgres";
-                refuse(option, format_args!("has the entry `{entry}`, which {rule}"))
-            };
-            patterns.push(translate(&entry, is_schema).ok_or_else(unsupported)?);
+        // A list that Postgres accepts stays as it is, so that an upgrade never changes the captured tables.
+        let verbatim: Vec<&str> = list.split(',').map(|entry| entry.trim().trim_end_matches('$')).collect();
+        let mut pattern = verbatim.join("|");
+        let translated: Option<Vec<String>> =
+            split(list).iter().map(|entry| translate(entry, is_schema)).collect();
+        match translated.map(|entries| entries.join("|")) {
+            Some(translated) if translated == pattern || is_java_only(list) => pattern = translated,
+            _ => objections.push(refuse(option, "is invalid, or uses syntax that differs in Postgres").0),
         }
 
         let sign = if option.contains("include") { '=' } else { '!' };
         let end = if is_schema { r"\." } else { "$" };
-        combined += &format!("(?{sign}(?:{}){end})", patterns.join("|"));
+        combined += &format!("(?{sign}(?:{pattern}){end})");
     }
-    Ok(combined)
+    combined
+}
+
+fn is_java_only(list: &str) -> bool {
+    Regex::new(JAVA_ONLY).is_ok_and(|syntax| syntax.captures_iter(list).any(|found| found.get(1).is_some()))
 }
 
 /// Like Debezium, splits at every comma that has no backslash, even within `{1,2}`.
@@ -87,6 +95,7 @@ mod tests {
             (r"(?<schema>[a-z\d$]+)\.(?!old)\w{1,2}\$", r"([a-z\d$]+)\.(?!old)\w{1,2}\$"),
         ] {
             assert_eq!(translate(java, false).unwrap(), postgres);
+            assert!(is_java_only(java) && !is_java_only(postgres), "{java}");
         }
         for java in [r"a\b", r"\p{L}", "a++", "[a-z&&[^b]]", "(?-i)a", "a{1", "a{300}", "*.outbox"] {
             assert_eq!(translate(java, false), None, "{java}");

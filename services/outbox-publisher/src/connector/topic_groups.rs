@@ -24,6 +24,17 @@ pub(super) fn read(connector: &Connector) -> Result<Vec<TopicGroup>, Refusal> {
     names.chain([DEFAULT_GROUP]).map(|name| read_group(connector, name)).collect()
 }
 
+/// Returns a group that creates every topic with the broker's defaults.
+pub(super) fn broker_defaults(connector: &Connector) -> Result<TopicGroup, Refusal> {
+    Ok(TopicGroup {
+        include: pattern(connector, DEFAULT_GROUP, "include", ".*")?,
+        exclude: pattern(connector, DEFAULT_GROUP, "exclude", "")?,
+        partitions: BROKER_DEFAULT,
+        replication: BROKER_DEFAULT,
+        configs: BTreeMap::new(),
+    })
+}
+
 fn read_group(connector: &Connector, group: &str) -> Result<TopicGroup, Refusal> {
     let prefix = format!("topic.creation.{group}.");
     let mut configs = BTreeMap::new();

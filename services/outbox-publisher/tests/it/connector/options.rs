@@ -25,10 +25,8 @@ async fn options_that_give_equal_records_are_accepted() {
           provide.transaction.metadata=true
           producer.override.request.timeout.ms=20000
           binary.handling.mode=BASE64
-          plugin.name=PGOUTPUT
-          publication.name=DBZ_publication
           column.exclude.list=
-          schema.include.list=^public$|^other$
+          schema.include.list=^public$,^other$
           table.include.list=^\\Qpublic.out\\Ebox{{1\\,2}}$
           @table.field.event.payload=blob"
     ));
@@ -43,11 +41,6 @@ async fn options_that_would_give_other_records_are_refused_by_name() {
     let fixture = Captured::new(COLUMNS).await;
     let negated = format!("{PREDICATE}\n@negate=true");
     for (options, named) in [
-        ("slot.stream.params=origin=none", "`slot.stream.params`"),
-        ("database.initial.statements=delete from outbox", "`database.initial.statements`"),
-        ("database.server.name=shop\ntable.blacklist=public.old", "`table.blacklist`"),
-        ("key.converter=com.example.StringConverter", "`key.converter`"),
-        (r"table.exclude.list=public.outbox\\b", "`table.exclude.list`"),
         ("time.precision.mode=connect\n@table.field.event.key=at", "`time.precision.mode`"),
         ("binary.handling.mode=hex\n@table.field.event.key=blob", "`binary.handling.mode`"),
         (negated.as_str(), "`predicates.selected.pattern`"),
@@ -58,6 +51,36 @@ async fn options_that_would_give_other_records_are_refused_by_name() {
             assert!(output.contains(named), "{command} with {options}: {output}");
         }
     }
+}
+
+#[tokio::test]
+async fn objections_prevent_a_takeover_but_do_not_stop_a_deployment() {
+    const OPTIONS: &str = r"slot.stream.params=origin=none
+        database.initial.statements=delete from outbox
+        snapshot.mode=initial_only
+        table.blacklist=public.outbox
+        key.converter=com.example.StringConverter
+        schema.exclude.list=^public$|^other$
+        table.exclude.list=public.outbox\\b";
+    let options = format!("database.server.name=shop\n{OPTIONS}");
+    let fixture = Captured::new("").await;
+    fixture.configure(&options);
+    for output in [
+        fixture.command("--dry-run").await.unwrap_err(),
+        fixture.command("--exit-when-drained").await.unwrap_err(),
+        fixture.command("bridge --dry-run").await.unwrap(),
+    ] {
+        for (name, _) in OPTIONS.lines().filter_map(|line| line.trim().split_once('=')) {
+            assert!(output.contains(&format!("`{name}`")), "{name}: {output}");
+        }
+    }
+
+    fixture.configure("");
+    fixture.command("--exit-when-drained").await.unwrap();
+
+    fixture.configure(&options);
+    fixture.insert(1, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=1");
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ async fn missing_topics_get_the_settings_of_their_groups_even_if_another_is_refu
 }
 
 #[tokio::test]
-async fn invalid_topic_creation_option_is_refused_by_name() {
+async fn invalid_topic_creation_option_is_refused_only_before_the_takeover() {
     let fixture = Captured::new("").await;
     for (option, value) in [("default.partitions", "0"), ("g.replication.factor", "two"), ("g.include", "(")]
     {
@@ -61,4 +61,12 @@ async fn invalid_topic_creation_option_is_refused_by_name() {
         let error = fixture.command("--exit-when-drained").await.unwrap_err();
         assert!(error.contains(&format!("`topic.creation.{option}` must")), "{error}");
     }
+
+    fixture.configure("");
+    fixture.command("--exit-when-drained").await.unwrap();
+
+    fixture.configure("topic.creation.default.partitions=0");
+    fixture.execute("insert into outbox values (default, 'TOPIC.new', 'a', '', '1')").await;
+    let _publisher = fixture.publisher(&[]);
+    fixture.until_true("exists (select from brew.outbox where published_at is not null)").await;
 }
