@@ -26,7 +26,7 @@ $(VENV)/ready: dev/requirements.txt
 ##@ Start here
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## /{printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## /{printf "  %-23s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## Build everything
 	@$(CARGO) build --workspace --bins $(BUILD_FLAGS) && ln -sf brew $(BREW)ctl
@@ -299,6 +299,12 @@ test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Pos
 	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- \
 	    $(PYTEST) dev/system-tests/privileges/test_roles.py
 	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
+
+# CASES is a regular expression that selects cells by name, such as 'swap|/filtered/list'.
+test-debezium-behaviour: $(DEBEZIUM)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run Debezium and connector mode through the same database work (needs pg_repack)
+	@$(BUILD_TESTED)
+	@DEBEZIUM_JARS=$(DEBEZIUM) KAFKA_JARS=$(KAFKA_JARS) BREW_BIN=$(TARGET)/debug \
+	    $(PYTEST) dev/system-tests/debezium --numprocesses=10 --logs=$(TARGET)/debezium-logs --cases='$(CASES)'
 
 KAFKA_3 := $(TARGET)/kafka-3
 $(KAFKA_3)/complete: dev/system-tests/kafka/kafka3.xml

@@ -57,11 +57,11 @@ def peak_mb(process: Process) -> float:
 
 
 class Installation(ExitStack):
-    def __init__(self, logs: Path, brokers: str = "") -> None:
+    def __init__(self, logs: Path, brokers: str = "", server: str = "") -> None:
         super().__init__()
         brokers = brokers or os.environ["BREW_TEST_KAFKA"]
         self.name = f"t{secrets.token_hex(5)}"
-        self.server = os.environ["BREW_TEST_POSTGRES"]
+        self.server = server or os.environ["BREW_TEST_POSTGRES"]
         self.url = f"{self.server.rsplit('/', 1)[0]}/{self.name}"
         self.environment = {
             "DATABASE_URL": self.url,

@@ -1,0 +1,1 @@
+"""Compares the behaviour of connector mode with that of Debezium."""
