@@ -9,7 +9,7 @@ pub use crate::{
     offsets::{count_gaps, describe_gap, record_gap},
     session::{Parameters, Session, Statements},
     status::{ConsumerStatus, OLD_AFTER, consumer_status},
-    text::escape_text,
+    text::{escape_text, stored_text_in},
 };
 
 /// The table `inbox_waiting`.

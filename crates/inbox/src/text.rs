@@ -73,3 +73,8 @@ async fn can_hold(tx: &DatabaseTransaction, text: &str) -> Result<bool, DbErr> {
     tx.execute_unprepared("rollback to brew_probe; release brew_probe").await?;
     Ok(is_converted)
 }
+
+/// Returns the stored form of `text`, without aborting `tx`.
+pub async fn stored_text_in(tx: &DatabaseTransaction, text: &str) -> Result<String, DbErr> {
+    Ok(Escapes::find(tx, vec![text]).await?.stored(text))
+}

@@ -262,12 +262,13 @@ impl<R: Rebuild> Check<'_, R> {
     /// an operator has already redriven or discarded `record`.
     async fn block_aggregate(&self, tx: &DatabaseTransaction, record: &Received) -> Result<(), Error> {
         if self.service.consumer.dead_letter_aggregates_wait
+            && let Some(aggregate) = record.aggregate()
             && !store::is_decided(tx, &record.place()).await?
         {
             inbox::record_dead_letter(
                 tx,
                 self.service.name,
-                record.aggregate(),
+                Some(&inbox::internal::stored_text_in(tx, aggregate).await?),
                 &record.first_place(),
                 record.outbox_id(),
             )
