@@ -16,6 +16,7 @@ pub use crate::{
         install_sql_for_url,
         privileges::{grant_publisher, grant_publisher_sql, missing_grants},
     },
+    wal::check_standby_names,
 };
 
 /// The Postgres side of connector mode.

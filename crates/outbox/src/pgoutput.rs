@@ -3,7 +3,7 @@
 use std::{collections::HashMap, ops::Range};
 
 use bytes::{Buf, Bytes};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use time::{OffsetDateTime, macros::datetime};
 
 use crate::Error;
@@ -15,18 +15,21 @@ pub(crate) const POSTGRES_EPOCH: OffsetDateTime = datetime!(2000-01-01 00:00 UTC
 pub(crate) const BINARY: u8 = b'b';
 pub(crate) const TEXT: u8 = b't';
 
-/// A table as it was when the following rows were inserted.
-#[derive(Serialize)]
+/// A table as it was when the following rows were inserted. The names are in the stream's encoding.
+#[derive(Clone, Serialize)]
 pub(crate) struct Relation {
     pub(crate) id: u32,
-    schema: String,
-    pub(crate) name: String,
+    #[serde(serialize_with = "as_text")]
+    schema: Vec<u8>,
+    #[serde(serialize_with = "as_text")]
+    pub(crate) name: Vec<u8>,
     pub(crate) columns: Vec<Attribute>,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(crate) struct Attribute {
-    pub(crate) name: String,
+    #[serde(serialize_with = "as_text")]
+    pub(crate) name: Vec<u8>,
     type_id: u32,
     type_modifier: i32,
 }
@@ -34,6 +37,11 @@ pub(crate) struct Attribute {
 impl Relation {
     pub(crate) fn parse(data: &Bytes) -> Result<Self, Error> {
         Self::read(&mut data.clone()).ok_or(Error::Decode("malformed Relation message"))
+    }
+
+    pub(crate) fn names(&mut self) -> Vec<&mut Vec<u8>> {
+        let columns = self.columns.iter_mut().map(|column| &mut column.name);
+        columns.chain([&mut self.schema, &mut self.name]).collect()
     }
 
     fn read(rest: &mut Bytes) -> Option<Self> {
@@ -90,9 +98,13 @@ pub(crate) fn value_ranges(data: &Bytes, count: usize, format: u8) -> Option<Vec
 }
 
 /// Reads a null-terminated string.
-fn c_string(rest: &mut Bytes) -> Option<String> {
+fn c_string(rest: &mut Bytes) -> Option<Vec<u8>> {
     let end = rest.iter().position(|byte| *byte == 0)?;
-    let text = String::from_utf8(rest.split_to(end).to_vec()).ok()?;
+    let text = rest.split_to(end).to_vec();
     rest.advance(1);
     Some(text)
+}
+
+fn as_text<S: Serializer>(name: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&String::from_utf8_lossy(name))
 }

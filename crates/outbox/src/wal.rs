@@ -1,19 +1,30 @@
 //! Reads a replication slot, and groups its inserted rows into batches. CDC mode and connector mode each supply a
 //! [`Decoder`].
 
+mod queue;
+
 use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use pgwire_replication::{Lsn, ReplicationClient, ReplicationConfig, ReplicationEvent};
+use pgwire_replication::{ReplicationClient, ReplicationConfig, ReplicationEvent};
 use time::OffsetDateTime;
-use tokio_postgres::config::Host;
+use tokio_postgres::{Client, config::Host};
 
 use crate::{Error, SessionOptions, pgoutput::POSTGRES_EPOCH, tls};
+use queue::Queue;
 
+const APPLICATION_NAME: &str = "brew-relay-stream";
 /// If no row is buffered, [`WalReader::next`] yields so that the connection's task can run. After this many consecutive
 /// yields without a new row, it returns a partial batch.
 const MAX_YIELDS: u32 = 2;
+
+/// The encoding of a stream's text.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Utf8,
+    Database,
+}
 
 /// The committed transaction that a row belongs to.
 #[derive(Clone, Copy)]
@@ -55,7 +66,7 @@ impl<R> Default for WalBatch<R> {
 
 /// An open replication stream.
 pub struct WalReader<D: Decoder> {
-    client: ReplicationClient,
+    queue: Queue,
     decoder: D,
     /// The transaction whose rows are being received.
     transaction: Option<Transaction>,
@@ -72,13 +83,18 @@ impl<D: Decoder + Default> WalReader<D> {
         options: &SessionOptions,
         slot: &str,
         publication: &str,
+        encoding: Encoding,
         configure: impl Fn(ReplicationConfig) -> ReplicationConfig,
     ) -> Result<Self, Error> {
         let mut server = 0;
         let client = loop {
             let (config, has_next_server) = replication_config(options, slot, publication, server).await?;
             let connect = async {
-                let mut client = ReplicationClient::connect(configure(config)).await?;
+                let mut client = ReplicationClient::connect_gated(configure(config)).await?;
+                if encoding == Encoding::Database {
+                    client.simple_query("set client_encoding = SQL_ASCII").await?;
+                }
+                client.start().await?;
                 client.wait_started().await?;
                 Ok::<_, Error>(client)
             };
@@ -92,7 +108,7 @@ impl<D: Decoder + Default> WalReader<D> {
             server += 1;
         };
         Ok(Self {
-            client,
+            queue: Queue::start(client),
             decoder: D::default(),
             transaction: None,
             batch: WalBatch::default(),
@@ -103,12 +119,13 @@ impl<D: Decoder + Default> WalReader<D> {
 
     /// See [`crate::Changes::next`].
     pub async fn next(&mut self, max_rows: usize, linger: Duration) -> Result<WalBatch<D::Row>, Error> {
-        if let Some(error) = self.failure.take() {
-            return Err(error);
-        }
         if self.batch.rows.is_empty() && self.batch.upto.is_none() {
-            let first = self.client.recv().await?;
-            self.handle_event(first.ok_or(Error::StreamEnded)?)?;
+            // The rows before an error come first, because the next stream may fail at the same place.
+            if let Some(error) = self.failure.take() {
+                return Err(error);
+            }
+            let first = self.queue.receive().await?;
+            self.handle_event(first)?;
         }
         if !linger.is_zero() {
             let _elapsed = tokio::time::timeout(linger, self.fill(max_rows)).await;
@@ -116,7 +133,7 @@ impl<D: Decoder + Default> WalReader<D> {
         let mut yields = 0;
         while !self.is_full(max_rows) && self.failure.is_none() {
             // Without `unconstrained`, Tokio's cooperative budget makes the buffer appear empty after 128 messages.
-            let Some(event) = tokio::task::unconstrained(self.client.recv()).now_or_never() else {
+            let Some(event) = tokio::task::unconstrained(self.queue.receive()).now_or_never() else {
                 yields += 1;
                 if yields > MAX_YIELDS {
                     break;
@@ -127,7 +144,7 @@ impl<D: Decoder + Default> WalReader<D> {
                 continue;
             };
             let before = self.batch.rows.len();
-            self.handle_event(event?.ok_or(Error::StreamEnded)?)?;
+            self.failure = event.and_then(|event| self.handle_event(event)).err();
             if self.batch.rows.len() > before {
                 yields = 0;
             }
@@ -146,12 +163,8 @@ impl<D: Decoder + Default> WalReader<D> {
     /// Receives messages until the batch is full or the stream fails. This method is cancellation safe.
     pub async fn fill(&mut self, max_rows: usize) {
         while self.failure.is_none() && !self.is_full(max_rows) {
-            let handled = match tokio::task::unconstrained(self.client.recv()).await {
-                Ok(Some(event)) => self.handle_event(event),
-                Ok(None) => Err(Error::StreamEnded),
-                Err(error) => Err(error.into()),
-            };
-            self.failure = handled.err();
+            let event = tokio::task::unconstrained(self.queue.receive()).await;
+            self.failure = event.and_then(|event| self.handle_event(event)).err();
         }
     }
 
@@ -204,15 +217,33 @@ impl<D: Decoder + Default> WalReader<D> {
 
     /// Lets the server remove the WAL up to `lsn`.
     pub fn confirm(&self, lsn: u64) {
-        self.client.update_applied_lsn(Lsn::from_u64(lsn));
+        self.queue.confirm(lsn);
     }
 
     /// Frees the slot. The server may not receive the last confirmed LSN.
-    pub async fn close(mut self) {
-        if let Err(error) = self.client.shutdown().await {
-            tracing::debug!(%error, "failed to close the replication stream");
-        }
+    pub async fn close(&mut self) {
+        self.queue.close().await;
     }
+}
+
+/// Only a privileged role can see whether Postgres has actually chosen the stream, so this reads the setting.
+pub(crate) async fn may_be_synchronous(client: &Client) -> Result<bool, Error> {
+    let row =
+        client.query_typed_one("select lower(current_setting('synchronous_standby_names'))", &[]).await?;
+    let names: &str = row.try_get(0)?;
+    Ok(names.contains('*') || names.contains(APPLICATION_NAME))
+}
+
+/// Fails if commits could wait for Brew's stream in place of a real standby.
+pub async fn check_standby_names(client: &Client) -> Result<(), Error> {
+    if may_be_synchronous(client).await? {
+        return Err(Error::NotReadyForCdc {
+            what: "synchronous_standby_names also matches logical replication, which can block commits"
+                .to_owned(),
+            fix: "list the real standbys by name in that setting".to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// Returns the configuration for the URL's host at index `server`, and whether the URL has another host after it.
@@ -243,5 +274,5 @@ async fn replication_config(
             .with_port(port)
             .with_tls(tls)
     };
-    Ok((config.with_application_name("brew-relay-stream"), url.get_hosts().len() > server + 1))
+    Ok((config.with_application_name(APPLICATION_NAME), url.get_hosts().len() > server + 1))
 }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Error, SessionOptions, pgoutput,
-    wal::{Decoder, Transaction, WalBatch, WalReader},
+    wal::{Decoder, Encoding, Transaction, WalBatch, WalReader},
 };
 
 /// The number of messages buffered between the connection and [`Changes`]. While the buffer is full, the server has to
@@ -76,7 +76,10 @@ impl Changes {
                 .with_wakeup_interval(STATUS_INTERVAL)
                 .with_options(format!("-c wal_sender_timeout={}", options.keepalive.as_millis()))
         };
-        Ok(Self { reader: WalReader::open(options, slot, PUBLICATION, configure).await?, confirmed: from })
+        Ok(Self {
+            reader: WalReader::open(options, slot, PUBLICATION, Encoding::Utf8, configure).await?,
+            confirmed: from,
+        })
     }
 
     /// Waits for a replication message, and returns up to `max_rows` of the rows received. After the first message, it
@@ -113,7 +116,7 @@ impl Changes {
 
     /// Closes the replication stream, so that a new stream can use the slot at once. The server may not receive the
     /// last confirmed LSN. That is harmless, because the table `outbox_stream` stores that LSN too.
-    pub async fn close(self) {
+    pub async fn close(mut self) {
         self.reader.close().await;
     }
 }

@@ -98,10 +98,10 @@ pub(super) struct Columns {
 /// Reads a Relation message: the relation's id, and its columns if it is the outbox.
 pub(super) fn relation(data: &Bytes) -> Result<(u32, Option<Columns>), Error> {
     let Relation { id, name, columns, .. } = Relation::parse(data)?;
-    if name != "outbox" {
+    if name != b"outbox" {
         return Ok((id, None));
     }
-    let find = |name| columns.iter().position(|column| column.name == name);
+    let find = |name: &str| columns.iter().position(|column| column.name == name.as_bytes());
     let position = |name| find(name).ok_or(Error::Decode("a column is missing"));
     let columns = Columns {
         count: columns.len(),

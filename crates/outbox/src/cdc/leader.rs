@@ -144,6 +144,7 @@ impl Leader {
         self.publication = Some((query, version));
         let mut setup = check_stream(&self.client).await?;
         setup.usable()?;
+        crate::wal::check_standby_names(&self.client).await?;
         self.slot_name.clone_from(&setup.slot_name);
 
         // 2. Take over the slot by terminating the session that uses it. A previous leader may still send the rows that

@@ -72,10 +72,10 @@ pub async fn effective_mode(client: &Client) -> Result<(Mode, Option<Error>), Er
     if mode(client).await? == Mode::Polling {
         return Ok((Mode::Polling, None));
     }
-    Ok(match check_stream(client).await?.usable() {
-        Ok(()) => (Mode::Cdc, None),
-        Err(reason) => (Mode::Polling, Some(reason)),
-    })
+    match check_stream(client).await?.usable().and(crate::wal::check_standby_names(client).await) {
+        Err(reason @ Error::NotReadyForCdc { .. }) => Ok((Mode::Polling, Some(reason))),
+        checked => checked.map(|()| (Mode::Cdc, None)),
+    }
 }
 
 /// Sets the publish mode. Publishers switch within a second. Returns false if the mode was already set.
