@@ -104,7 +104,7 @@ pub(crate) enum Command {
     /// The stream continues with the events that the slot still has. A missing or lost slot is created again, and
     /// starts now. The missed events are not published, so insert them again. The login needs REPLICATION.
     AcceptGap {
-        /// Also skip the events that the slot still has. Use this only if Postgres cannot decode them.
+        /// Also discard all unread events of the slot. Use this only if Postgres cannot decode them.
         #[arg(long)]
         from_now: bool,
         #[command(flatten)]

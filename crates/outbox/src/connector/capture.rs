@@ -1,4 +1,4 @@
-//! Finds the captured tables, and checks that the publication delivers all their rows.
+//! Reads the captured tables and their publication from the catalog.
 
 use serde::{Deserialize, Serialize};
 use tokio_postgres::{
@@ -6,12 +6,12 @@ use tokio_postgres::{
     types::{Json, Type},
 };
 
-use super::Table;
+use super::{Table, coverage::Catalog};
 use crate::{Error, install::drift::table_names};
 
 /// Postgres 14 cannot publish a whole schema, and lacks this catalog.
 const SCHEMA_ENTRIES: &str = "
-    union all select n.oid from pg_publication_namespace n join pg_class c on c.relnamespace = n.pnnspid
+    union all select n.oid, n.xmin, false from pg_publication_namespace n join pg_class c on c.relnamespace = n.pnnspid
                where n.pnpubid = p.oid and c.oid = ancestor";
 
 /// What a connector reads.
@@ -27,26 +27,12 @@ pub struct Definition {
     pub required_columns: Vec<String>,
 }
 
-/// The result of `capture.sql`.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Capture {
-    /// The OIDs of the captured tables.
-    pub(super) tables: Vec<u32>,
-    /// The system identifier. An LSN means nothing in another cluster.
-    pub(super) cluster: i64,
-    /// Differs after any change to how the captured tables are published, even if that change was undone.
-    pub(super) publication_version: String,
-    /// Why the slot does not get every row of the captured tables.
-    #[serde(skip)]
-    pub(super) omission: Option<String>,
-}
-
 impl Definition {
     /// The tables in `known` stay captured after a rename.
-    pub(super) async fn capture(&self, client: &Client, known: &[u32]) -> Result<Capture, Error> {
+    pub(super) async fn catalog(&self, client: &Client, known: &[u32]) -> Result<Catalog, Error> {
         let has_schemas = "select to_regclass('pg_catalog.pg_publication_namespace') is not null";
         let has_schemas: bool = client.query_typed_one(has_schemas, &[]).await?.try_get(0)?;
-        let sql = include_str!("../../sql/connector/capture.sql")
+        let sql = include_str!("../../sql/connector/catalog.sql")
             .replace(":is_captured", &is_captured_sql())
             .replace(":schema_entries", if has_schemas { SCHEMA_ENTRIES } else { "" });
         let parameters = [
@@ -54,14 +40,10 @@ impl Definition {
             (&self.required_columns as _, Type::TEXT_ARRAY),
             (&known as _, Type::OID_ARRAY),
             (&self.publication as _, Type::TEXT),
+            (&self.slot as _, Type::TEXT),
         ];
         let row = client.query_typed_one(&sql, &parameters).await?;
-        Ok(Capture {
-            tables: row.try_get("tables")?,
-            cluster: row.try_get("cluster")?,
-            publication_version: row.try_get("publication_version")?,
-            omission: row.try_get("omission")?,
-        })
+        Ok(row.try_get::<_, Json<Catalog>>(0)?.0)
     }
 
     /// Returns `None` if the table of this Relation message is not captured.
@@ -85,10 +67,24 @@ fn is_captured_sql() -> String {
 
 /// Describes the tables that the connector's file selects now.
 pub async fn captured_tables(client: &Client, definition: &Definition) -> Result<Vec<Table>, Error> {
-    let ids = definition.capture(client, &[]).await?.tables;
+    let catalog = definition.catalog(client, &[]).await?;
+    let ids = if catalog.has_inserts { catalog.delivered_tables() } else { catalog.tables };
+
     let mut tables = Vec::new();
     for row in client.query(include_str!("../../sql/connector/relations.sql"), &[&ids]).await? {
         tables.extend(definition.describe(client, &ids, row.try_get(0)?).await?);
     }
     Ok(tables)
+}
+
+/// Names the tables that `table.include.list` selects, but whose rows the slot does not get.
+pub async fn unpublished_tables(client: &Client, definition: &Definition) -> Result<Vec<String>, Error> {
+    let catalog = definition.catalog(client, &[]).await?;
+    let applies = catalog.has_list && catalog.has_inserts;
+    Ok(catalog
+        .leaves
+        .into_iter()
+        .filter(|leaf| applies && !leaf.is_delivered())
+        .map(|leaf| leaf.name)
+        .collect())
 }

@@ -4,11 +4,11 @@ use database::Decider;
 use tokio_postgres::{Client, error::SqlState, types::PgLsn};
 
 use super::{
-    Definition, Progress,
+    Progress,
     leader::LOCK,
     not_ready,
     state::{FOREIGN_SLOT_FIX, State},
-    takeover::{progress_from, require_complete},
+    takeover::progress_from,
 };
 use crate::{
     CdcSetup, Error, SlotState,
@@ -43,32 +43,27 @@ pub async fn accept_gap(
     client.batch_execute("set lock_timeout = 0").await?;
 
     let mut state = load().await?;
-    let mut capture = state.definition.capture(client, &[]).await?;
-    // In another cluster, the stored OIDs may belong to any table.
-    if capture.cluster == state.capture.cluster {
-        capture = state.definition.capture(client, &state.capture.tables).await?;
-    }
-    capture.require_tables()?;
-    require_complete(&capture)?;
     let slot = slot::state(client, &name).await?;
-    let skipped = skips_unread.then(|| "an operator skipped the unread WAL".to_owned());
-    let Some(cause) = skipped.or(state.find_gap(&slot, &capture)) else { return Ok(None) };
-    let mut gap = state.describe_gap(&cause);
-    let is_undecodable = !skips_unread
-        && matches!(slot, SlotState::Usable { .. })
-        && capture.publication_version != state.capture.publication_version
-        && predates_publication(client, &state.definition).await?;
-    if is_undecodable {
-        gap += "; the unread WAL was skipped, because the publication did not exist for a part of it";
-    }
+    let catalog = state.catalog(client).await?;
+    let cause = if skips_unread {
+        "an operator skipped the unread WAL".to_owned()
+    } else {
+        state.require_readable(&slot, &catalog)?;
+        let Some(cause) = state.find_gap(&slot, &catalog) else {
+            return catalog.require_tables().map(|()| None);
+        };
+        cause.what
+    };
+    let gap = state.describe_gap(&cause);
+    let has_moved = catalog.cluster != state.capture.cluster;
+    state.capture = state.capture.accept(&catalog)?;
+
     state.progress = match slot {
-        SlotState::Usable { .. } if skips_unread || is_undecodable => {
+        SlotState::Usable { .. } if skips_unread => {
             let end = client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
             progress_from(end.try_get::<_, PgLsn>(0)?.into())
         }
-        SlotState::Usable { confirmed, .. } if capture.cluster != state.capture.cluster => {
-            progress_from(confirmed)
-        }
+        SlotState::Usable { confirmed, .. } if has_moved => progress_from(confirmed),
         SlotState::Usable { confirmed, .. } => {
             Progress { lsn: confirmed.max(state.progress.lsn), ..state.progress }
         }
@@ -80,26 +75,11 @@ pub async fn accept_gap(
             progress_from(slot::create(client, &name, CdcSetup::of_server(client).await?.version).await?)
         }
     };
-    if capture.cluster == state.capture.cluster {
-        // The slot may have unread rows of a table that was renamed and then dropped. Only its OID identifies them.
-        capture.tables.extend(&state.capture.tables);
-        capture.tables.sort_unstable();
-        capture.tables.dedup();
-    }
-    let state = serde_json::to_value(State { capture, gap: None, ..state })?;
+
+    let state = serde_json::to_value(State { gap: None, is_undecodable: false, ..state })?;
     let record = "
         with stored as (update outbox_stream set connector = $1)
         insert into outbox_decisions (action, by_whom, why, detail) values ('accept-gap', $2, $3, $4)";
     client.execute(record, &[&state, &decider.who, &decider.why, &gap]).await?;
     Ok(Some(gap))
-}
-
-/// Before version 18, Postgres cannot decode a change that was made while the publication did not exist.
-async fn predates_publication(client: &Client, definition: &Definition) -> Result<bool, Error> {
-    let peek = "select count(*) from pg_logical_slot_peek_binary_changes(
-                    $1, null, null, 'proto_version', '1', 'publication_names', quote_ident($2))";
-    match query_as_login(client, peek, &[&definition.slot, &definition.publication]).await {
-        Err(Error::Session(error)) if error.code() == Some(&SqlState::UNDEFINED_OBJECT) => Ok(true),
-        decoded => decoded.map(|_| false),
-    }
 }

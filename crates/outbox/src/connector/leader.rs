@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
-use pgwire_replication::{Lsn, ReplicationConfig};
+use futures::future::try_join_all;
+use pgwire_replication::{Lsn, PgWireError, ReplicationConfig};
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, Statement, types::PgLsn};
 
 use super::{
-    Definition, Inserted, Progress, Reader, SourceRow, SpillRow, UNKNOWN_KEY, Unsent, not_ready, state::State,
+    Definition, Inserted, Progress, Reader, SourceRow, SpillRow, UNKNOWN_KEY, Unsent, not_ready,
+    rows::CapturedRow, state::State, transcode::Transcoder,
 };
 use crate::{
     Error, SessionOptions, SlotState,
@@ -18,12 +20,13 @@ use crate::{
         slot,
     },
     connection::{RELAY, configure_session, connect_undriven, drive, limit_silence},
+    wal::{Encoding, may_be_synchronous},
 };
 
 /// The advisory lock of the slot `$1`.
 pub(super) const LOCK: &str = "hashtext('brew_connector'), hashtext($1)";
-/// Each buffered message can be a row of any size, so this number bounds the memory.
-const BUFFER_MESSAGES: usize = 32;
+/// The library's own buffer counts messages, and each can be a row of any size.
+const BUFFER_MESSAGES: usize = 2;
 /// Postgres's own limit. The publication can deliver any table's rows.
 const MAX_MESSAGE_BYTES: usize = 1 << 30;
 /// How soon a confirmed LSN is reported to the server.
@@ -36,6 +39,10 @@ pub struct Leader {
     _connection: JoinSet<()>,
     state: State,
     observe: Statement,
+    /// `None` if the stream's text is UTF-8.
+    transcoder: Option<Transcoder>,
+    /// Whether a confirmation on the open stream could make it a synchronous standby.
+    may_be_synchronous: bool,
     /// The process id of this replica's WAL sender.
     sender: Option<i32>,
     /// The spill's pending rows are above this id. `None` while the spill is known to have no unsent row.
@@ -69,8 +76,7 @@ impl Leader {
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
         limit_silence(&client, options.idle_in_transaction_timeout).await?;
-        // Commits need not wait for a standby, because the relay confirms a position only after the stream has
-        // delivered the commit that stored it.
+        // Commits need not wait for a standby, because the relay confirms a position only once it is `replicated`.
         if !configure_session(&client, "set synchronous_commit = local").await? {
             return Err(not_ready(
                 "connector mode cannot use a pooler",
@@ -87,26 +93,30 @@ impl Leader {
         let mut state =
             state.ok_or(Error::Invalid { field: "outbox_stream", rule: "hold the stream's position" })?;
         if state.definition != *definition {
-            let mut omitted = state.definition.capture(&client, &state.capture.tables).await?.tables;
-            let now = definition.capture(&client, &[]).await?.tables;
-            omitted.retain(|table| !now.contains(table));
-            if !omitted.is_empty() {
-                state
-                    .gap
-                    .get_or_insert("the connector's file no longer captures one of its tables".to_owned());
-            }
-            state.capture.tables.retain(|table| !omitted.contains(table));
-            state.definition = definition.clone();
+            state.redefine(&client, definition).await?;
         }
         let observe =
             format!("select paused_at is not null as is_paused, s.* from outbox_control, ({SNAPSHOT}) s");
         let observe = client.prepare(&observe).await?;
-        Ok(Self { client, _connection: driver, state, observe, sender: None, watermark: Some(0) })
+        // The publication's name is sent in UTF-8.
+        let transcoder = Transcoder::new(&client).await?.filter(|_| definition.publication.is_ascii());
+        Ok(Self {
+            client,
+            _connection: driver,
+            state,
+            observe,
+            transcoder,
+            may_be_synchronous: false,
+            sender: None,
+            watermark: Some(0),
+        })
     }
 
     /// Opens the stream at the stored position. Fails while any other session reads the slot.
     pub async fn open(&mut self, options: &SessionOptions) -> Result<Reader, Error> {
         self.check().await?;
+        self.may_be_synchronous = may_be_synchronous(&self.client).await?;
+
         let Definition { slot, publication, .. } = &self.state.definition;
         let settings = format!(
             "-c wal_sender_timeout={} -c datestyle=ISO -c timezone=UTC -c bytea_output=hex",
@@ -124,7 +134,9 @@ impl Leader {
                 .with_options(&settings)
         };
         let publication = format!("\"{}\"", publication.replace('"', "\"\""));
-        let reader = Reader::open(options, slot, &publication, configure).await?;
+        let encoding = if self.transcoder.is_some() { Encoding::Database } else { Encoding::Utf8 };
+        let reader = Reader::open(options, &format!("\"{slot}\""), &publication, encoding, configure).await?;
+
         // Check again, because another reader could advance the slot until now.
         if let SlotState::Usable { confirmed, active_pid } = self.check().await? {
             self.state.progress.lsn = self.state.progress.lsn.max(confirmed);
@@ -144,18 +156,52 @@ impl Leader {
         slot::state(&self.client, &self.state.definition.slot).await
     }
 
-    /// Fails if the stream may have omitted rows, and records that gap.
+    /// Whether the stream must never confirm. Postgres chooses synchronous standbys among the streams that have.
+    #[must_use]
+    pub fn may_be_synchronous(&self) -> bool {
+        self.may_be_synchronous
+    }
+
+    /// Confirms `lsn` after the stream was closed.
+    pub async fn advance_slot(&self, lsn: u64) -> Result<(), Error> {
+        let name = &self.state.definition.slot;
+        let release = "select pg_terminate_backend(active_pid, 5000) from pg_replication_slots
+                        where slot_name = $1 and active_pid = $2";
+        slot::query_as_login(&self.client, release, &[name, &self.sender]).await?;
+
+        let advance = "select pg_replication_slot_advance(slot_name, $2) from pg_replication_slots
+                        where slot_name = $1 and confirmed_flush_lsn < $2";
+        slot::query_as_login(&self.client, advance, &[name, &PgLsn::from(lsn)]).await.map(drop)
+    }
+
+    /// The LSN up to which commits survive a failover that keeps the slot.
+    pub async fn replicated(&self) -> Result<u64, Error> {
+        let sql = include_str!("../../sql/connector/replicated.sql");
+        Ok(self.client.query_one(sql, &[&self.state.definition.slot]).await?.try_get::<_, PgLsn>(0)?.into())
+    }
+
+    /// Stops the stream for good if `error` shows that Postgres cannot decode the WAL after `progress`.
+    pub async fn read_failed(&mut self, error: &Error, progress: Progress) -> Result<(), Error> {
+        if matches!(error, Error::Stream(PgWireError::Server(reason)) if reason.contains("SQLSTATE 42704")) {
+            self.check().await?;
+            self.state.progress = progress;
+            self.state.is_undecodable = true;
+            self.check().await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the stream may have omitted rows, and stores the cause.
     async fn check(&mut self) -> Result<SlotState, Error> {
         let slot = self.slot().await?;
-        let state = &mut self.state;
-        let capture = state.definition.capture(&self.client, &state.capture.tables).await?;
-        state.gap = state.find_gap(&slot, &capture);
-        if state.gap.is_some() {
+        let catalog = self.state.catalog(&self.client).await?;
+
+        let checked = self.state.check(&slot, &catalog);
+        if checked.is_err() {
             let record = "update outbox_stream set connector = $1 where connector <> $1";
-            self.client.execute(record, &[&serde_json::to_value(&*state)?]).await?;
+            self.client.execute(record, &[&serde_json::to_value(&self.state)?]).await?;
         }
-        state.check(&slot, &capture)?;
-        Ok(slot)
+        checked.map(|()| slot)
     }
 
     /// Returns whether the transactions of all `rows` are visible.
@@ -166,22 +212,38 @@ impl Leader {
         Ok(Visibility { is_visible, is_paused: found.try_get("is_paused")? })
     }
 
-    /// Returns `None` if the row's table is not captured.
-    pub async fn decode<'r>(&mut self, row: &'r Inserted) -> Result<Option<SourceRow<'r>>, Error> {
-        let relation = &row.relation;
-        let table = match relation.table.get() {
-            Some(table) => table,
-            None => {
-                let known = &mut self.state.capture.tables;
-                let message = serde_json::to_value(&relation.message)?;
-                let table = Box::pin(self.state.definition.describe(&self.client, known, message)).await?;
-                if table.is_some() && !known.contains(&relation.message.id) {
-                    known.push(relation.message.id);
-                }
-                relation.table.get_or_init(|| table)
+    /// Leaves out the rows of tables that are not captured.
+    pub async fn decode<'r>(&mut self, rows: &'r [Inserted]) -> Result<Vec<SourceRow<'r>>, Error> {
+        for row in rows {
+            if row.relation.table.get().is_none() {
+                self.describe(row).await?;
             }
-        };
-        table.as_ref().map(|table| row.decode(table)).transpose()
+        }
+
+        let captured = rows.iter().filter_map(Inserted::captured);
+        match &self.transcoder {
+            None => captured.map(CapturedRow::decode).collect(),
+            Some(transcoder) => {
+                let conversions: Vec<_> = captured.map(|row| transcoder.decode(&self.client, row)).collect();
+                try_join_all(conversions).await
+            }
+        }
+    }
+
+    async fn describe(&mut self, row: &Inserted) -> Result<(), Error> {
+        let mut message = row.relation.message.clone();
+        if let Some(transcoder) = &self.transcoder {
+            transcoder.convert_names(&self.client, &mut message).await?;
+        }
+
+        let known = &mut self.state.capture.tables;
+        let table =
+            self.state.definition.describe(&self.client, known, serde_json::to_value(&message)?).await?;
+        if table.is_some() && !known.contains(&message.id) {
+            known.push(message.id);
+        }
+        row.relation.table.get_or_init(|| table);
+        Ok(())
     }
 
     /// Finds the spilled rows that new events of `aggregates` must not overtake.
@@ -212,6 +274,10 @@ impl Leader {
         if !matches!(self.check().await?, SlotState::Usable { active_pid, .. } if active_pid == self.sender) {
             return Err(Error::StreamEnded);
         }
+        if !self.may_be_synchronous {
+            crate::wal::check_standby_names(&self.client).await?;
+        }
+
         self.state.progress = progress;
         let state = serde_json::to_value(&self.state)?;
         let aggregates: Vec<_> = rows.iter().map(|row| &row.aggregate_id).collect();

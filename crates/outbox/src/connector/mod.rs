@@ -8,22 +8,26 @@
 #![allow(missing_docs, reason = "only Brew's own crates use this module")]
 
 mod capture;
+mod coverage;
 mod gap;
 mod leader;
+mod predecessor;
 mod rows;
 mod spill;
 mod state;
 mod status;
 mod takeover;
+mod transcode;
 
-pub use capture::{Definition, captured_tables};
+pub use capture::{Definition, captured_tables, unpublished_tables};
 pub use gap::accept_gap;
 pub use leader::{Checkpoint, Leader, Visibility};
+pub use predecessor::awaits_connector;
 pub use rows::{Column, EventPosition, Inserted, Reader, SourceRow, Table};
 pub use spill::{NO_STORED_ROWS, SPILLED_HEADER, SpillRow, UNKNOWN_KEY, Unsent, check_spill_grant, is_spill};
 pub use state::Progress;
 pub use status::{Status, status};
-pub use takeover::{check_source, take_over};
+pub use takeover::{check_no_other_writer, check_source, check_state_is_kept, take_over};
 
 pub use crate::wal::WalBatch;
 

@@ -3,7 +3,6 @@
 use std::{
     borrow::Cow,
     collections::HashMap,
-    ops::Range,
     sync::{Arc, OnceLock},
 };
 
@@ -76,17 +75,39 @@ impl Inserted {
         EventPosition { commit_lsn: self.transaction.commit_lsn, ordinal: self.transaction.inserts }
     }
 
-    pub(super) fn decode<'a>(&'a self, table: &'a Table) -> Result<SourceRow<'a>, Error> {
-        let ranges = pgoutput::value_ranges(&self.data, table.columns.len(), pgoutput::TEXT)
+    pub(super) fn captured(&self) -> Option<CapturedRow<'_>> {
+        Some(CapturedRow { insert: self, table: self.relation.table.get()?.as_ref()? })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct CapturedRow<'a> {
+    insert: &'a Inserted,
+    table: &'a Table,
+}
+
+impl<'a> CapturedRow<'a> {
+    pub(super) fn decode(self) -> Result<SourceRow<'a>, Error> {
+        let text = |bytes| str::from_utf8(bytes).map(Cow::Borrowed);
+        let values: Result<_, _> =
+            self.values()?.into_iter().map(|value| value.map(text).transpose()).collect();
+        Ok(self.with_values(values.map_err(|_| Error::Decode("a text value is not UTF-8"))?))
+    }
+
+    pub(super) fn values(self) -> Result<Vec<Option<&'a [u8]>>, Error> {
+        let data = &self.insert.data;
+        let ranges = pgoutput::value_ranges(data, self.table.columns.len(), pgoutput::TEXT)
             .ok_or(Error::Decode("malformed Insert message"))?;
-        let text = |range: Range<usize>| str::from_utf8(&self.data[range]).map(Cow::Borrowed);
-        let values: Result<_, _> = ranges.into_iter().map(|range| range.map(text).transpose()).collect();
-        Ok(SourceRow {
-            table: Cow::Borrowed(table),
-            values: values.map_err(|_| Error::Decode("a text value is not UTF-8"))?,
-            position: self.position(),
-            committed_at: self.transaction.committed_at,
-        })
+        Ok(ranges.into_iter().map(|range| range.map(|range| &data[range])).collect())
+    }
+
+    pub(super) fn with_values(self, values: Vec<Option<Cow<'a, str>>>) -> SourceRow<'a> {
+        SourceRow {
+            table: Cow::Borrowed(self.table),
+            values,
+            position: self.insert.position(),
+            committed_at: self.insert.transaction.committed_at,
+        }
     }
 }
 
@@ -108,6 +129,8 @@ impl Decoder for Relations {
     fn insert(&self, data: Bytes, transaction: Transaction) -> Result<Option<Inserted>, Error> {
         let relation = pgoutput::table_of(&data, &self.0)?;
         let is_foreign = matches!(relation.table.get(), Some(None));
-        Ok((!is_foreign).then(|| Inserted { relation: Arc::clone(relation), transaction, data }))
+        // A message can share its allocation with a much larger one.
+        let copy = || Bytes::copy_from_slice(&data);
+        Ok((!is_foreign).then(|| Inserted { relation: Arc::clone(relation), transaction, data: copy() }))
     }
 }

@@ -4,11 +4,16 @@ use serde::{Deserialize, Serialize};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_postgres::{Client, types::Json};
 
-use super::{Definition, EventPosition, capture::Capture, not_ready};
+use super::{
+    Definition, EventPosition,
+    coverage::{Catalog, Cause, Coverage},
+    not_ready,
+};
 use crate::{Error, SlotState};
 
-const GAP_FIX: &str = "correct the cause, note the time so that you can insert the missed events again, and with the \
-    publisher's login run: brewctl outbox accept-gap --why REASON";
+const GAP_FIX: &str = "note the time so that you can insert the missed events again, and with the publisher's login \
+    run: brewctl outbox accept-gap --why REASON";
+const SKIP_FIX: &str = "or discard all unread events with `brewctl outbox accept-gap --from-now`";
 pub(super) const FOREIGN_SLOT_FIX: &str = "if this database replaces the slot's database, publish the slot's events \
     there and then drop the slot; otherwise correct the database URL, slot.name or plugin.name";
 
@@ -34,6 +39,20 @@ pub(super) struct State {
     pub(super) taken_over_at: OffsetDateTime,
     /// The cause of a gap. It is stored because undoing the cause does not bring the events back.
     pub(super) gap: Option<String>,
+    /// Before version 18, Postgres cannot decode a change that was made while the publication did not exist.
+    #[serde(default)]
+    pub(super) is_undecodable: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Capture {
+    /// The OIDs of the captured tables. The slot may have unread rows of a table that was renamed and then dropped.
+    pub(super) tables: Vec<u32>,
+    /// The system identifier. An LSN means nothing in another cluster.
+    pub(super) cluster: i64,
+    /// Version 1.2.0 compares this text, and stores no `coverage`.
+    publication_version: String,
+    pub(super) coverage: Option<Coverage>,
 }
 
 impl State {
@@ -52,28 +71,95 @@ impl State {
         rows.first().map(|row| Ok(row.try_get::<_, Json<Self>>(0)?.0)).transpose()
     }
 
-    /// Returns why `slot` may not deliver every event after the stored position.
-    pub(super) fn find_gap(&self, slot: &SlotState, capture: &Capture) -> Option<String> {
-        let Definition { slot: name, publication, .. } = &self.definition;
-        let found = match slot {
-            SlotState::Missing | SlotState::Making { .. } => Some(format!("the slot {name} is missing")),
-            SlotState::Lost(why) => Some(format!("the slot {name} is lost, because {why}")),
-            SlotState::Foreign(what) => Some(format!("the slot {name} is {what}")),
-            _ if capture.cluster != self.capture.cluster => {
-                Some("the database has moved to another cluster".into())
+    pub(super) async fn catalog(&self, client: &Client) -> Result<Catalog, Error> {
+        let catalog = self.definition.catalog(client, &self.capture.tables).await?;
+        if catalog.cluster == self.capture.cluster {
+            return Ok(catalog);
+        }
+        // In another cluster, the stored OIDs may belong to any table.
+        self.definition.catalog(client, &[]).await
+    }
+
+    /// Applies an edited connector's file.
+    pub(super) async fn redefine(&mut self, client: &Client, definition: &Definition) -> Result<(), Error> {
+        let catalog = self.catalog(client).await?;
+        self.capture.upgrade(&catalog);
+        let old = std::mem::replace(&mut self.definition, definition.clone());
+
+        if old.publication != definition.publication {
+            self.is_undecodable = false;
+            // An ordinal counts the rows of all published tables, so the stored one could now skip an event.
+            self.progress.last_event = EventPosition::default();
+        }
+        if old.table_pattern != definition.table_pattern
+            || old.required_columns != definition.required_columns
+        {
+            let before = old.catalog(client, &[]).await?;
+            let kept = definition.catalog(client, &[]).await?.tables;
+            if before.delivered_tables().iter().any(|table| !kept.contains(table)) {
+                let cause = "the connector's file no longer captures one of its tables, whose unread events are \
+                    skipped unless you restore the file";
+                self.gap = Some(cause.to_owned());
             }
-            SlotState::Usable { confirmed, .. }
-                if self.progress.lsn > 0 && *confirmed > self.progress.lsn =>
-            {
-                Some(format!("the slot {name} is ahead of Brew's position"))
-            }
-            _ if capture.omission.is_some() => capture.omission.clone(),
-            _ if capture.publication_version != self.capture.publication_version => {
-                Some(format!("the publication {publication}, or the set of captured tables, has changed"))
-            }
-            SlotState::Usable { .. } => None,
+            self.capture.tables.retain(|table| kept.contains(table) || !before.tables.contains(table));
+        }
+        Ok(())
+    }
+
+    /// Fails if the stream must not pass the stored position. Remembers a gap, or else the checked catalog.
+    pub(super) fn check(&mut self, slot: &SlotState, catalog: &Catalog) -> Result<(), Error> {
+        self.require_readable(slot, catalog)?;
+        let Some(Cause { what, fix }) = self.find_gap(slot, catalog) else { return catalog.require_tables() };
+
+        let fix = match fix {
+            _ if matches!(slot, SlotState::Foreign(_)) => FOREIGN_SLOT_FIX.to_owned(),
+            Some(fix) => format!("{fix}; then {GAP_FIX}"),
+            None => GAP_FIX.to_owned(),
         };
-        found.or_else(|| self.gap.clone())
+        let stop = not_ready(self.describe_gap(&what), fix);
+        self.gap = Some(what);
+        Err(stop)
+    }
+
+    /// Fails if the slot has unread events that the file's publication cannot deliver.
+    pub(super) fn require_readable(&self, slot: &SlotState, catalog: &Catalog) -> Result<(), Error> {
+        let abandoned = self.capture.coverage.as_ref().and_then(|last| last.abandoned_publication(catalog));
+        let way_back = match abandoned {
+            _ if !matches!(slot, SlotState::Usable { .. }) || catalog.cluster != self.capture.cluster => {
+                return Ok(());
+            }
+            Some(old) => {
+                format!("set publication.name back to {old} until the stream has been current for a minute")
+            }
+            None if self.is_undecodable => "set publication.name to a publication that did".to_owned(),
+            None => return Ok(()),
+        };
+        let what = format!(
+            "the publication {} did not exist for all of the slot's WAL",
+            self.definition.publication
+        );
+        Err(not_ready(what, format!("{way_back}, {SKIP_FIX}")))
+    }
+
+    /// Returns why `slot` may not deliver every event after the stored position.
+    pub(super) fn find_gap(&mut self, slot: &SlotState, catalog: &Catalog) -> Option<Cause> {
+        let name = &self.definition.slot;
+        let what = match slot {
+            SlotState::Missing | SlotState::Making { .. } => format!("the slot {name} is missing"),
+            SlotState::Lost(why) => format!("the slot {name} is lost, because {why}"),
+            SlotState::Foreign(what) => format!("the slot {name} is {what}"),
+            _ if catalog.cluster != self.capture.cluster => {
+                "the database has moved to another cluster".to_owned()
+            }
+            SlotState::Usable { confirmed, .. } if (1..*confirmed).contains(&self.progress.lsn) => {
+                format!("the slot {name} is ahead of Brew's position")
+            }
+            SlotState::Usable { .. } => match self.capture.check(catalog) {
+                Ok(()) => self.gap.clone()?,
+                Err(cause) => return Some(cause),
+            },
+        };
+        Some(what.into())
     }
 
     pub(super) fn describe_gap(&self, cause: &str) -> String {
@@ -83,27 +169,38 @@ impl State {
         };
         format!("{cause}; events that the slot has missed since {since} cannot be recovered from the WAL")
     }
-
-    /// Fails if the stream must not pass the stored position.
-    pub(super) fn check(&self, slot: &SlotState, capture: &Capture) -> Result<(), Error> {
-        match self.find_gap(slot, capture) {
-            Some(cause) if matches!(slot, SlotState::Foreign(_)) => {
-                Err(not_ready(self.describe_gap(&cause), FOREIGN_SLOT_FIX))
-            }
-            Some(cause) => Err(not_ready(self.describe_gap(&cause), GAP_FIX)),
-            None => capture.require_tables(),
-        }
-    }
 }
 
 impl Capture {
-    pub(super) fn require_tables(&self) -> Result<(), Error> {
-        if self.tables.is_empty() {
-            return Err(not_ready(
-                "the connector captures no table",
-                "create it, or correct table.include.list",
-            ));
+    /// Starts again from `catalog`, at a takeover or after a gap.
+    pub(super) fn accept(mut self, catalog: &Catalog) -> Result<Self, Error> {
+        if self.cluster != catalog.cluster {
+            self = Self { cluster: catalog.cluster, ..Self::default() };
         }
+        let coverage = self.coverage.take().unwrap_or_default().accept(catalog)?;
+        self.remember(catalog, coverage);
+        Ok(self)
+    }
+
+    fn check(&mut self, catalog: &Catalog) -> Result<(), Cause> {
+        self.upgrade(catalog);
+        let changed = || "the publication, or the set of captured tables, has changed".to_owned();
+        let coverage = self.coverage.as_ref().ok_or_else(changed)?.check(catalog)?;
+        self.remember(catalog, coverage);
         Ok(())
+    }
+
+    fn upgrade(&mut self, catalog: &Catalog) {
+        if self.coverage.is_none() && self.publication_version == catalog.publication_version {
+            self.coverage = Some(catalog.as_unchanged());
+        }
+    }
+
+    fn remember(&mut self, catalog: &Catalog, coverage: Coverage) {
+        self.tables.extend(catalog.delivered_tables());
+        self.tables.sort_unstable();
+        self.tables.dedup();
+        self.publication_version.clone_from(&catalog.publication_version);
+        self.coverage = Some(coverage);
     }
 }

@@ -48,8 +48,8 @@ pub async fn status(client: &Client) -> Result<Option<Status>, Error> {
     let Some(earlier) = State::load(client).await? else { return Ok(None) };
     let slot = slot::state(client, &earlier.definition.slot).await?;
     // Read the position after the slot. Otherwise the slot of a running stream could appear to be ahead of it.
-    let state = State::load(client).await?.unwrap_or(earlier);
-    let capture = state.definition.capture(client, &state.capture.tables).await?;
+    let mut state = State::load(client).await?.unwrap_or(earlier);
+    let catalog = state.catalog(client).await?;
     let sql = "
         select active is true as is_active, greatest(extract(epoch from now() - $3), 0)::float8 as lag_seconds,
                greatest(wal_end - greatest($2, confirmed_flush_lsn), 0)::bigint as lag_bytes,
@@ -71,7 +71,7 @@ pub async fn status(client: &Client) -> Result<Option<Status>, Error> {
         problem: None,
         fix: None,
     };
-    if let Err(Error::NotReadyForCdc { what, fix }) = state.check(&slot, &capture) {
+    if let Err(Error::NotReadyForCdc { what, fix }) = state.check(&slot, &catalog) {
         status.problem = Some(what);
         status.fix = Some(fix);
     }

@@ -2,25 +2,26 @@
 
 use database::Migration;
 use time::OffsetDateTime;
-use tokio_postgres::{Client, types::PgLsn};
+use tokio_postgres::Client;
 
 use super::{
-    Definition, EventPosition, Progress,
-    capture::Capture,
-    not_ready,
-    state::{FOREIGN_SLOT_FIX, State},
+    Definition, EventPosition, Progress, not_ready,
+    predecessor::{predecessor, succeed_predecessor},
+    state::{Capture, FOREIGN_SLOT_FIX, State},
 };
 use crate::{CdcSetup, Error, SlotState, bridge::bridges, cdc::slot, install, missing_migrations};
+
+const LOST_STATE: &str = "the stored position of an earlier takeover was deleted";
 
 /// Checks that this login could read the connector's tables from the WAL. The connector may still be running.
 pub async fn check_source(client: &Client, definition: &Definition) -> Result<(), Error> {
     CdcSetup::of_server(client).await?.usable()?;
     require_only_spill(client, &definition.slot).await?;
-    let capture = definition.capture(client, &[]).await?;
-    capture.require_tables()?;
+    let catalog = definition.catalog(client, &[]).await?;
+    catalog.require_tables()?;
     let name = &definition.slot;
     let problem = match slot::state(client, name).await? {
-        SlotState::Usable { .. } => return require_complete(&capture),
+        SlotState::Usable { .. } => return catalog.at_takeover().map(drop),
         SlotState::Missing if predecessor(client, definition).await?.is_some() => return Ok(()),
         SlotState::Missing | SlotState::Making { .. } => "does not exist".to_owned(),
         SlotState::Lost(why) => format!("is lost, because {why}"),
@@ -55,9 +56,27 @@ async fn require_only_spill(client: &Client, slot: &str) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn require_complete(capture: &Capture) -> Result<(), Error> {
-    let fix = "correct the publication or the table, or change table.include.list";
-    capture.omission.as_ref().map_or(Ok(()), |omission| Err(not_ready(omission, fix)))
+/// Fails if an earlier takeover's state was deleted, which may have held a gap.
+pub async fn check_state_is_kept(client: &Client) -> Result<(), Error> {
+    match has_lost_state(client).await? {
+        true => {
+            Err(not_ready(LOST_STATE, "start the publisher with the connector's file, and accept its gap"))
+        }
+        false => Ok(()),
+    }
+}
+
+/// Only connector mode sets `outbox_shard.streamed` to null.
+async fn has_lost_state(client: &Client) -> Result<bool, Error> {
+    let is_readable = "
+        select from pg_attribute
+         where (attrelid, attname) in ((to_regclass('outbox_stream'), 'connector'),
+                                       (to_regclass('outbox_shard'), 'streamed'))
+           and has_table_privilege(attrelid, 'select') and not row_security_active(attrelid)";
+    let orphans = "select from outbox_shard
+                    where streamed is null and not exists (select from outbox_stream where connector is not null)";
+    Ok(client.query_typed(is_readable, &[]).await?.len() == 2
+        && !client.query_typed(orphans, &[]).await?.is_empty())
 }
 
 /// Installs the spill in `schema`, unless it exists. Fails until the connector has stopped, because a running
@@ -68,7 +87,6 @@ pub async fn take_over(
     migrations: &[Migration],
     schema: Option<&str>,
 ) -> Result<(), Error> {
-    let in_use = |what: String| not_ready(what, "give each connector its own ?schema= in the database URL");
     match State::load(client).await? {
         Some(state) if state.definition.slot == definition.slot => return Ok(()),
         Some(state) => {
@@ -86,17 +104,21 @@ pub async fn take_over(
     if !missing_migrations(client, migrations).await?.is_empty() {
         install(client, migrations, schema).await?;
     }
-    let has_events = "select from outbox where headers -> 'outbox-spilled' is null limit 1";
-    if !client.query_typed(has_events, &[]).await?.is_empty() || !bridges(client).await?.is_empty() {
-        return Err(in_use("this outbox already has other writers".to_owned()));
+
+    let is_repeated = has_lost_state(client).await?;
+    if !is_repeated {
+        check_no_other_writer(client).await?;
     }
+
+    let unproved = is_unproved.then_some("the connector's slot was dropped before the takeover");
     let progress = progress_from(0);
     let state = State {
         definition: definition.clone(),
-        capture: definition.capture(client, &[]).await?,
+        capture: Capture::default().accept(&definition.catalog(client, &[]).await?)?,
         progress,
         taken_over_at: progress.complete_at,
-        gap: is_unproved.then(|| "the connector's slot was dropped before the takeover".to_owned()),
+        gap: is_repeated.then_some(LOST_STATE).or(unproved).map(str::to_owned),
+        is_undecodable: false,
     };
     let tx = database::session::begin(client).await?;
     let register = "update outbox_stream set connector = $1 where connector is null";
@@ -105,56 +127,19 @@ pub async fn take_over(
     Ok(tx.commit().await?)
 }
 
+/// Fails unless the installed outbox can become a spill.
+pub async fn check_no_other_writer(client: &Client) -> Result<(), Error> {
+    let has_events = "select from outbox where headers -> 'outbox-spilled' is null limit 1";
+    if !client.query_typed(has_events, &[]).await?.is_empty() || !bridges(client).await?.is_empty() {
+        return Err(in_use("this outbox already has other writers".to_owned()));
+    }
+    Ok(())
+}
+
+fn in_use(what: String) -> Error {
+    not_ready(what, "give each connector its own ?schema= in the database URL")
+}
+
 pub(super) fn progress_from(lsn: u64) -> Progress {
     Progress { lsn, last_event: EventPosition::default(), complete_at: OffsetDateTime::now_utc() }
-}
-
-/// A connector's slot that Brew cannot read.
-struct Predecessor {
-    confirmed: u64,
-    is_active: bool,
-}
-
-async fn predecessor(client: &Client, definition: &Definition) -> Result<Option<Predecessor>, Error> {
-    let sql = "select coalesce(confirmed_flush_lsn, '0/0') as confirmed, active from pg_replication_slots
-                where slot_name = $1 and database = current_database()";
-    let Some(row) = client.query_opt(sql, &[&definition.predecessor]).await? else { return Ok(None) };
-    Ok(Some(Predecessor {
-        confirmed: row.try_get::<_, PgLsn>("confirmed")?.into(),
-        is_active: row.try_get("active")?,
-    }))
-}
-
-/// Creates Brew's own slot. Fails until the connector has sent every event before that slot's start, and has stopped.
-/// Returns false if the connector's slot is gone.
-async fn succeed_predecessor(client: &Client, definition: &Definition) -> Result<bool, Error> {
-    let Some(old) = predecessor(client, definition).await? else { return Ok(false) };
-    let start = match slot::state(client, &definition.slot).await? {
-        SlotState::Usable { confirmed, .. } => confirmed,
-        _ => {
-            let statement = "
-                select format(
-                    'create publication %I for table %s with (publish = insert, publish_via_partition_root = %s)',
-                    $1::text, string_agg(distinct root::text, ', '), bool_and(root = any ($2))::text)
-                  from unnest($2::oid[]::regclass[]) id, coalesce(pg_partition_root(id), id) root
-                having not exists (select from pg_publication where pubname = $1)";
-            let tables = definition.capture(client, &[]).await?.tables;
-            for row in client.query(statement, &[&definition.publication, &tables]).await? {
-                client.batch_execute(row.try_get(0)?).await?;
-            }
-            require_complete(&definition.capture(client, &[]).await?)?;
-            slot::create(client, &definition.slot, CdcSetup::of_server(client).await?.version).await?
-        }
-    };
-    if old.confirmed < start {
-        let fix = "keep the connector running until it has sent one more event and flushed its offsets";
-        return Err(not_ready("the connector has not confirmed the events from before Brew's slot", fix));
-    }
-    if old.is_active {
-        return Err(not_ready(
-            "Brew's slot is ready",
-            "stop the connector, and drop its slot once Brew is streaming",
-        ));
-    }
-    Ok(true)
 }

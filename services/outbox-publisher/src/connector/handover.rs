@@ -65,6 +65,11 @@ impl Source {
         let definition = self.connector.definition();
         let mut found = Inspection { is_taken_over: is_spill(client).await?, ..Inspection::default() };
         found.warnings.clone_from(&self.connector.warnings);
+        if !found.is_taken_over && !self.connector.objections.is_empty() {
+            found.problems.clone_from(&self.connector.objections);
+            return Ok(found);
+        }
+        found.warnings.extend_from_slice(&self.connector.objections);
 
         if !found.is_taken_over {
             check_source(client, &definition).await?;

@@ -10,8 +10,8 @@ pub(crate) mod handover;
 pub(crate) mod options;
 pub(crate) mod prerequisites;
 mod router;
-mod sample;
 pub(crate) mod router_options;
+mod sample;
 mod source;
 mod table_lists;
 #[cfg(test)]

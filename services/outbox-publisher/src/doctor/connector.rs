@@ -6,7 +6,7 @@ use outbox::{
     Error, SessionOptions,
     internal::{
         check_standby_names,
-        connector::{SPILLED_HEADER, check_spill_grant, check_state_is_kept, is_spill, status},
+        connector::{check_no_other_writer, check_spill_grant, check_state_is_kept, is_spill, status},
         own_schema,
     },
 };
@@ -72,12 +72,9 @@ pub(super) async fn check_unused(client: &Client, report: &mut Report) -> Result
     if is_spill(client).await? {
         return Ok(());
     }
-    let has_events = format!("select from outbox where headers -> '{SPILLED_HEADER}' is null limit 1");
-    if !client.query_typed(&has_events, &[]).await?.is_empty()
-        || !outbox::bridge::bridges(client).await?.is_empty()
-    {
-        let fix = "give each connector its own ?schema= in the database URL";
-        report.problem("this outbox already has other writers", fix);
+    match check_no_other_writer(client).await {
+        Err(Error::NotReadyForCdc { what, fix }) => report.problem(what, fix),
+        checked => checked?,
     }
     Ok(())
 }

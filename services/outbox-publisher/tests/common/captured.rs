@@ -124,6 +124,14 @@ impl Captured {
         until(condition, async || client.query_one(&query, &[]).await.ok()).await;
     }
 
+    /// Runs a publisher until its stream stops because of `cause`.
+    pub(crate) async fn until_stopped(&self, cause: &str) {
+        let admin = testkit::free_address();
+        let _publisher = self.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
+        until(cause, async || testkit::http_get(&admin, "/readyz").await.filter(|page| page.contains(cause)))
+            .await;
+    }
+
     /// Waits until the slot has passed every event so far.
     pub(crate) async fn until_confirmed(&self) {
         let end = self.database.number("select (pg_current_wal_insert_lsn() - '0/0')::bigint").await;

@@ -1,6 +1,6 @@
 //! The stream stops if its slot may have missed an event, until an operator accepts that.
 
-use testkit::{http_get, until};
+use testkit::{Server, http_get, until};
 
 use crate::captured::Captured;
 
@@ -121,4 +121,66 @@ async fn accepted_gap_keeps_the_unread_rows_of_a_table_that_was_renamed_and_drop
     let accepted = fixture.brewctl("accept-gap --why test").await;
     assert!(accepted.starts_with("accepted"), "{accepted}");
     assert_eq!(fixture.published().await, "a=0");
+}
+
+#[tokio::test]
+async fn new_publication_discards_no_unread_event_and_works_once_the_slot_has_passed_it() {
+    let Some(server) = Server::if_any().await else { return };
+    let fixture = Captured::on(server.database(Vec::new()).await, testkit::kafka(), "").await;
+    fixture.published().await;
+    fixture.insert(1, &["a"]).await;
+    fixture.execute("create publication narrow for table outbox").await;
+
+    fixture.configure("publication.name=narrow");
+    fixture.until_stopped("the publication narrow").await;
+    let refusal = fixture.brewctl("accept-gap --why test").await;
+    assert!(refusal.contains("back to dbz_publication") && refusal.contains("--from-now"), "{refusal}");
+
+    fixture.configure("");
+    let is_passed = "select count(*) from pg_replication_slots, pg_publication p
+                      where pubname = 'narrow' and age(p.xmin) > age(catalog_xmin)";
+    until("the slot to pass the new publication", async || {
+        fixture.execute("checkpoint").await;
+        assert_eq!(fixture.published().await, "a=1");
+        (fixture.database.number(is_passed).await == 1).then_some(())
+    })
+    .await;
+
+    fixture.insert(2, &["a"]).await;
+    fixture.configure("publication.name=narrow");
+    assert_eq!(fixture.published().await, "a=1 a=2");
+}
+
+#[tokio::test]
+async fn events_before_a_dropped_publication_arrive_before_any_are_discarded() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+    fixture.insert(1, &["a"]).await;
+    fixture.execute("drop publication dbz_publication").await;
+    fixture.insert(2, &["missed"]).await;
+    fixture.execute("create publication dbz_publication for all tables").await;
+
+    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
+    if fixture.database.number("select current_setting('server_version_num')::bigint").await < 180_000 {
+        fixture.until_stopped("--from-now").await;
+        assert!(fixture.brewctl("accept-gap --why test").await.contains("discard all unread events"));
+        assert!(fixture.brewctl("accept-gap --from-now --why test").await.starts_with("accepted"));
+    }
+    fixture.insert(3, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=1 a=3");
+}
+
+#[tokio::test]
+async fn second_takeover_is_a_gap() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+    fixture.insert(1, &["a"]).await;
+
+    fixture.execute("delete from brew.outbox_stream").await;
+    fixture.command("migrate").await.unwrap();
+    assert!(fixture.command("doctor").await.unwrap_err().contains("was deleted"));
+    fixture.until_stopped("was deleted").await;
+
+    fixture.brewctl("accept-gap --why test").await;
+    assert_eq!(fixture.published().await, "a=1");
 }
