@@ -5,7 +5,7 @@ use std::time::Duration;
 use outbox::{
     Error, SlotState,
     internal::connector::{
-        Checkpoint, Inserted, Leader, Progress, Reader, SpillRow, UNKNOWN_KEY, Unsent, WalBatch,
+        Checkpoint, Inserted, Leader, Progress, Reader, SpillRow, UNKNOWN_KEY, Unsent, Visibility, WalBatch,
     },
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -24,8 +24,13 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// so a busy stream sends fewer of them, and leaves the CPU to the writers. A quiet stream is not delayed.
 const LINGER_PER_ROW: Duration = Duration::from_micros(300);
 const MAX_LINGER: Duration = Duration::from_millis(15);
-/// The stream waits while the spill drains. If the spill makes no progress for this long, new events spill too.
-const SPILL_STALL: Duration = Duration::from_secs(2);
+/// The stream waits this long for the spill to drain. It then spills enough events to make up for the wait.
+const MAX_SPILL_WAIT: Duration = Duration::from_secs(3);
+/// If the spill makes no progress for this long, all new events spill. A slow broker must not count as a stall, because
+/// spilling a backlog doubles its WAL.
+const SPILL_STALL: Duration = Duration::from_secs(15);
+/// How often a stream that must not confirm is closed, so that its slot can advance.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between two queries while the stream waits.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time limit for confirming the last position, and again for closing the replication connection.
@@ -39,9 +44,19 @@ pub(super) struct Stream<'a> {
     stop: &'a CancellationToken,
     progress: Progress,
     next_store_at: Instant,
-    /// A stored position that waits until the stream has passed the commit that stored it. A failover could otherwise
-    /// keep the advanced slot, and lose that commit with its spilled events.
-    unconfirmed: Option<Checkpoint>,
+    /// The end of the WAL at the latest store.
+    wal_end: u64,
+    /// A stored position whose commit a standby still lacks. A failover could keep the advanced slot, and lose that
+    /// commit with its spilled events.
+    unreplicated: Option<Checkpoint>,
+    /// The position to which the slot may advance.
+    confirmed: u64,
+    reopen_at: Option<Instant>,
+    /// A store whose commit the stream has yet to pass. It dates the position while no event does.
+    unpassed: Option<Checkpoint>,
+    is_ready: bool,
+    /// Before this LSN, events spill without waiting.
+    spill_until: u64,
     /// The last value of [`Unsent::next_sendable`], and when it changed.
     next_sendable: Option<i64>,
     spill_moved_at: Instant,
@@ -59,13 +74,19 @@ impl<'a> Stream<'a> {
     ) -> Self {
         Self {
             progress: leader.progress(),
+            confirmed: 0,
             setup,
             router,
             leader,
             reader,
             stop,
             next_store_at: Instant::now(),
-            unconfirmed: None,
+            wal_end: 0,
+            unreplicated: None,
+            reopen_at: None,
+            unpassed: None,
+            is_ready: false,
+            spill_until: 0,
             next_sendable: None,
             spill_moved_at: Instant::now(),
             linger_until: Instant::now(),
@@ -85,58 +106,69 @@ impl<'a> Stream<'a> {
                 self.reader.next(self.setup.options.batch_size, Duration::ZERO),
             );
             let Some(read) = self.stop.run_until_cancelled(read).await else { break };
-            if let Ok(batch) = read {
-                self.handle(batch?, sender).await?;
+            match read {
+                Ok(Ok(batch)) => self.handle(batch, sender).await?,
+                Ok(Err(error)) => {
+                    return self.leader.read_failed(&error, self.progress).await.and(Err(error));
+                }
+                Err(_elapsed) => {}
             }
-            if self.next_store_at <= Instant::now() {
-                self.store(&[]).await?;
+
+            self.store_if_due().await?;
+            if self.reopen_at.is_some_and(|time| time <= Instant::now()) {
+                self.close().await?;
+                self.reader =
+                    self.leader.open(&self.setup.options.direct_session(&self.setup.source)).await?;
+                self.reopen_at = None;
             }
         }
-        // Debezium would send the unconfirmed events again after a return.
-        let last = self.store(&[]).await?;
-        let _confirmed = timeout(CLOSE_TIMEOUT, self.confirm_last(last)).await;
-        let _closed = timeout(CLOSE_TIMEOUT, self.reader.close()).await;
-        Ok(())
+        self.close().await
     }
 
     async fn handle(&mut self, batch: WalBatch<Inserted>, sender: &mut Sender<'_>) -> Result<(), Error> {
         let WalBatch { mut rows, upto, committed_at } = batch;
         rows.retain(|row| row.position() > self.progress.last_event);
+
+        let mut unsent = Vec::new();
         if let Some(last) = rows.last() {
             self.linger_until = Instant::now() + MAX_LINGER.min(LINGER_PER_ROW * rows.len() as u32);
-            let Some(is_paused) = self.stop.run_until_cancelled(self.await_visible(&rows)).await else {
-                return Ok(());
-            };
-            let unsent = self.publish(&rows, is_paused?, sender).await?;
+            let Some(Visibility { is_paused, .. }) = self.await_visible(&rows).await? else { return Ok(()) };
+            unsent = self.publish(&rows, is_paused, sender).await?;
             self.progress.last_event = last.position();
-            if !unsent.is_empty() {
-                self.store(&unsent).await?;
-                self.setup.wake.wake();
-                self.linger_until = Instant::now() + MAX_LINGER;
-            }
         }
+
         let progress = &mut self.progress;
+        if !self.is_ready && (!rows.is_empty() || upto > Some(progress.lsn)) {
+            self.is_ready = true;
+            self.setup.health.ready(health_part(self.setup));
+        }
         progress.lsn = progress.lsn.max(upto.unwrap_or_default());
         progress.complete_at = committed_at.unwrap_or(progress.complete_at);
-        if let Some(passed) = self.unconfirmed.take_if(|stored| stored.commit_lsn <= progress.lsn) {
-            self.reader.confirm(passed.lsn);
+        if let Some(passed) = self.unpassed.take_if(|stored| stored.commit_lsn <= progress.lsn) {
             progress.complete_at = progress.complete_at.max(passed.stored_at);
-            self.setup.health.ready(health_part(self.setup));
+        }
+
+        if !unsent.is_empty() {
+            self.store(&unsent).await?;
+            self.setup.wake.wake();
+            self.linger_until = Instant::now() + MAX_LINGER;
         }
         Ok(())
     }
 
     /// A commit is in the WAL before a synchronous standby has confirmed it, and a failover could still undo it.
-    /// Returns whether the outbox is paused.
-    async fn await_visible(&self, rows: &[Inserted]) -> Result<bool, Error> {
+    /// Returns `None` if the relay stops first.
+    async fn await_visible(&mut self, rows: &[Inserted]) -> Result<Option<Visibility>, Error> {
         let started = Instant::now();
-        loop {
+        while !self.stop.is_cancelled() {
             let found = self.leader.observe(rows).await?;
             if found.is_visible {
-                return Ok(found.is_paused);
+                return Ok(Some(found));
             }
+            self.store_if_due().await?;
             sleep(MAX_POLL_INTERVAL.min(started.elapsed() / 4)).await;
         }
+        Ok(None)
     }
 
     /// Maps and sends `rows`, and returns the events to spill.
@@ -146,13 +178,13 @@ impl<'a> Stream<'a> {
         is_paused: bool,
         sender: &mut Sender<'_>,
     ) -> Result<Vec<SpillRow>, Error> {
-        let mut sources = Vec::with_capacity(rows.len());
-        for row in rows {
-            sources.extend(self.leader.decode(row).await?);
-        }
+        let sources = self.leader.decode(rows).await?;
         let mut events: Vec<Event> = sources.iter().map(|row| self.router.route(row)).collect();
 
-        let Unsent { next_sendable, mut blocked, has_unknown_key } = self.await_spill(&events).await?;
+        let may_wait =
+            !is_paused && sources.first().is_some_and(|row| row.position.commit_lsn >= self.spill_until);
+        let Unsent { next_sendable, mut blocked, has_unknown_key } =
+            self.await_spill(&events, may_wait).await?;
         for event in
             events.iter_mut().skip_while(|event| !has_unknown_key && event.aggregate_id != UNKNOWN_KEY)
         {
@@ -174,11 +206,12 @@ impl<'a> Stream<'a> {
         unsent.map(|(position, event)| Ok(spilled::to_row(event, &sources[position])?)).collect()
     }
 
-    /// Waits until the spill has no sendable row, or has stalled. Without this wait, new events would queue behind the
+    /// Waits until the spill has no sendable row. Without this wait, new events would queue behind the
     /// spilled ones, and spilling would never end under load.
-    async fn await_spill(&mut self, events: &[Event]) -> Result<Unsent, Error> {
+    async fn await_spill(&mut self, events: &[Event], may_wait: bool) -> Result<Unsent, Error> {
         let aggregates: Vec<&str> = events.iter().map(|event| event.aggregate_id.as_str()).collect();
         let started = Instant::now();
+        let wal_end_before = self.wal_end;
         loop {
             let unsent = self.leader.unsent(&aggregates).await?;
             if unsent.next_sendable != self.next_sendable {
@@ -186,29 +219,79 @@ impl<'a> Stream<'a> {
                 self.spill_moved_at = Instant::now();
             }
             if unsent.next_sendable.is_none()
+                || !may_wait
                 || self.spill_moved_at.elapsed() > SPILL_STALL
                 || self.stop.is_cancelled()
             {
+                return Ok(unsent);
+            }
+
+            self.store_if_due().await?;
+            if started.elapsed() > MAX_SPILL_WAIT {
+                // The WAL's growth counts twice, because spilling writes its events again.
+                self.spill_until = self.wal_end.min(self.progress.lsn + 2 * (self.wal_end - wal_end_before));
                 return Ok(unsent);
             }
             sleep(MAX_POLL_INTERVAL.min(started.elapsed())).await;
         }
     }
 
+    async fn store_if_due(&mut self) -> Result<(), Error> {
+        if self.next_store_at <= Instant::now() {
+            self.store(&[]).await?;
+        }
+        Ok(())
+    }
+
     async fn store(&mut self, spilled: &[SpillRow]) -> Result<Checkpoint, Error> {
         let checkpoint = self.leader.store(self.progress, spilled).await?;
         self.next_store_at = Instant::now() + STORE_INTERVAL;
-        self.unconfirmed.get_or_insert(checkpoint);
+        self.wal_end = checkpoint.commit_lsn;
+        self.unpassed.get_or_insert(checkpoint);
+
+        self.confirm_replicated(checkpoint).await?;
         Ok(checkpoint)
     }
 
-    /// The rows that this reads come after the stored position, so the next stream gets them again.
-    async fn confirm_last(&mut self, last: Checkpoint) -> Result<(), Error> {
-        while self.reader.next(self.setup.options.batch_size, Duration::ZERO).await?.upto
-            < Some(last.commit_lsn)
-        {}
-        self.reader.confirm(last.lsn);
-        while matches!(self.leader.slot().await?, SlotState::Usable { confirmed, .. } if confirmed < last.lsn)
+    /// Confirms `latest`, or else an earlier position that the standbys have received meanwhile.
+    async fn confirm_replicated(&mut self, latest: Checkpoint) -> Result<(), Error> {
+        let replicated = self.leader.replicated().await?;
+        let mut safe = self.unreplicated.take_if(|stored| stored.commit_lsn <= replicated);
+        if latest.commit_lsn <= replicated {
+            safe = Some(latest);
+        } else {
+            self.unreplicated.get_or_insert(latest);
+        }
+
+        let Some(Checkpoint { lsn, .. }) = safe else { return Ok(()) };
+        if !self.leader.may_be_synchronous() {
+            self.reader.confirm(lsn);
+        } else if lsn > self.confirmed {
+            self.reopen_at.get_or_insert(Instant::now() + REOPEN_INTERVAL);
+        }
+        self.confirmed = lsn;
+        Ok(())
+    }
+
+    /// Confirms the last position, because Debezium would send the unconfirmed events again after a return.
+    async fn close(&mut self) -> Result<(), Error> {
+        let last = self.store(&[]).await?;
+        let _confirmed = timeout(CLOSE_TIMEOUT, self.await_confirmed(last)).await;
+        let _closed = timeout(CLOSE_TIMEOUT, self.reader.close()).await;
+
+        if self.leader.may_be_synchronous() {
+            self.leader.advance_slot(self.confirmed).await?;
+        }
+        Ok(())
+    }
+
+    async fn await_confirmed(&mut self, last: Checkpoint) -> Result<(), Error> {
+        while self.confirmed < last.lsn {
+            sleep(MAX_POLL_INTERVAL).await;
+            self.confirm_replicated(last).await?;
+        }
+        while !self.leader.may_be_synchronous()
+            && matches!(self.leader.slot().await?, SlotState::Usable { confirmed, .. } if confirmed < last.lsn)
         {
             sleep(MAX_POLL_INTERVAL).await;
         }

@@ -97,3 +97,22 @@ async fn memory_stays_under_128_mb_with_a_million_rows_and_with_large_rows() {
     eprintln!("spilling: {} MB", publisher.peak_resident_mb());
     assert!(publisher.peak_resident_mb() < 128);
 }
+
+#[tokio::test]
+async fn memory_stays_under_128_mb_with_large_rows_of_another_table_and_a_silent_broker() {
+    let broker = Broker::start().await;
+    let tables = "create table documents (body text)";
+    let fixture = Captured::on(testkit::database(Vec::new()).await, broker.options(), tables).await;
+    let publisher = fixture.publisher(&[]);
+    fixture.insert(1, &["a"]).await;
+    fixture.until_confirmed().await;
+
+    broker.freeze();
+    fixture.insert(2, &["a"]).await;
+    fixture.execute("insert into documents select repeat('x', 5000000) from generate_series(1, 30)").await;
+    fixture.until_confirmed().await;
+    broker.thaw();
+
+    eprintln!("{} MB with large rows of another table", publisher.peak_resident_mb());
+    assert!(publisher.peak_resident_mb() < 128);
+}
