@@ -132,9 +132,8 @@ class Side(Installation):
 
 class Debezium(Side):
     def create_connector(self) -> None:
-        self._request("PUT", "/config", self.options)
-        self.callback(self._request, "DELETE", "")
-        self._await_stream()
+        self.start_relay()
+        self.callback(self.stop_relay)
         assert not self.stop_cause()
 
     def published_tables(self) -> str:
@@ -145,12 +144,14 @@ class Debezium(Side):
         return f"for table {tables}"
 
     def start_relay(self) -> None:
-        self._request("PUT", "/resume")
+        self._request("PUT", "/config", self.options)
         self._await_stream()
 
     def stop_relay(self) -> None:
-        self._request("PUT", "/stop")
-        until("Debezium to release its slot", lambda: not self.is_streaming())
+        """Connect keeps a deleted connector's offsets. `/stop` and `/resume` can hang the worker."""
+        self._request("DELETE", "")
+        is_active = f"select from pg_replication_slots where slot_name = '{self.name}' and active"
+        until("Debezium to release its slot", lambda: not self.on_server(is_active))
 
     def kill_relay(self) -> None:
         """Other cells share the JVM. A killed Brew therefore has to match a cleanly stopped Debezium."""
