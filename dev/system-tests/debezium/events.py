@@ -49,7 +49,7 @@ class Writer:
 
         def write_until_stopped() -> None:
             while not stop.wait(self.interval_seconds):
-                self.write()
+                self.write(self.padding_bytes)
 
         with ThreadPoolExecutor() as pool:
             writing = pool.submit(write_until_stopped)
@@ -64,11 +64,11 @@ class Writer:
         count = len(self.events) + 1 + KEYS
         until("the writer", lambda: len(self.events) >= count)
 
-    def write(self) -> None:
+    def write(self, padding_bytes: int = 0) -> None:
         with self._lock:
             number = len(self.events)
             event = Event(self.route, f"key-{number % KEYS}", number)
-            payload = json.dumps({"number": number, "padding": secrets.token_hex(self.padding_bytes // 2)})
+            payload = json.dumps({"number": number, "padding": secrets.token_hex(padding_bytes // 2)})
             row = [str(uuid4()), event.route, event.key, payload]
 
             until("an insert to commit", lambda: self._try_insert(row))

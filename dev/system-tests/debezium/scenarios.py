@@ -49,6 +49,8 @@ class Scenario:
     options: dict[str, str] = field(default_factory=dict)
     modes: tuple[str, ...] = MODES
     stop: Stop | None = None
+    # Brew must deliver every event unattended, even if Debezium does not.
+    must_deliver: bool = False
 
 
 def start(side: Side) -> None:
@@ -106,13 +108,11 @@ def drain_with_limited_wal(side: Side) -> None:
     side.postgres.limit_wal("20MB")
     side.callback(side.postgres.limit_wal, "-1")
 
-    side.writer.padding_bytes = 100_000
-    for _ in range(120):
-        side.writer.write()
+    for _ in range(12):
+        for _ in range(10):
+            side.writer.write(padding_bytes=100_000)
         side.sql("checkpoint")
 
-    # Small events keep a slow start from adding to the backlog.
-    side.writer.padding_bytes = 0
     side.writer.interval_seconds = 0.4
     side.start_relay()
 
@@ -155,7 +155,7 @@ PUBLISH_INSERTS = "alter publication events set (publish = 'insert')"
 # A scenario must end with the table published, because a side waits for its last events.
 SCENARIOS = {
     # The longest scenario comes first, so that the others run beside it.
-    "limited-wal": Scenario([stop, drain_with_limited_wal]),
+    "limited-wal": Scenario([stop, drain_with_limited_wal], must_deliver=True),
     **partitioned("partitions", ROTATE_PARTITIONS),
     **partitioned("partitions-while-stopped", [stop, *ROTATE_PARTITIONS, start]),
     "backup": Scenario(["create table backup as select * from outbox"]),
@@ -181,7 +181,7 @@ SCENARIOS = {
         stop=Stop("events from before the table was published, as in swap-published-late"),
     ),
     "swap-published-late": Scenario([CREATE_SUCCESSOR, RENAME_TABLES, SET_TABLE], modes=NAMED_TABLES),
-    "pg-repack": Scenario([repack], schema=f"create extension pg_repack; {TABLE}"),
+    "pg-repack": Scenario([repack], schema=f"create extension pg_repack; {TABLE}", must_deliver=True),
     "publication-owner": Scenario([change_owner]),
     "publication-tables": Scenario(
         [

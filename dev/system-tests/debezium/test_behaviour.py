@@ -74,7 +74,7 @@ def test_behaviour(
             recovered = recover(brew, stop.repair)
             record_property("note", f"{recovered} after accept-gap; protects {stop.prevented_loss}")
             assert recovered.is_unattended_success and recovered.is_ordered, recovered.stop_cause
-        elif baseline.is_unattended_success:
+        elif baseline.is_unattended_success or cell.scenario.must_deliver:
             assert outcome.is_unattended_success, outcome.stop_cause
             assert brew.topic_settings() == debezium.topic_settings()
         else:
