@@ -178,7 +178,6 @@ SCENARIOS = {
         [stop, CREATE_SUCCESSOR, PUBLISH_SUCCESSOR, RENAME_TABLES, start],
         include_list=PREFIX_LIST,
         modes=NAMED_TABLES,
-        stop=Stop("events from before the table was published, as in swap-published-late"),
     ),
     "swap-published-late": Scenario([CREATE_SUCCESSOR, RENAME_TABLES, SET_TABLE], modes=NAMED_TABLES),
     "pg-repack": Scenario([repack], schema=f"create extension pg_repack; {TABLE}", must_deliver=True),
