@@ -43,6 +43,8 @@ pub struct Leader {
     transcoder: Option<Transcoder>,
     /// Whether a confirmation on the open stream could make it a synchronous standby.
     may_be_synchronous: bool,
+    /// Each `restart_lsn` gets one attempt, because an open transaction can hold it.
+    reopened_at: Option<PgLsn>,
     /// The process id of this replica's WAL sender.
     sender: Option<i32>,
     /// The spill's pending rows are above this id. `None` while the spill is known to have no unsent row.
@@ -107,6 +109,7 @@ impl Leader {
             observe,
             transcoder,
             may_be_synchronous: false,
+            reopened_at: None,
             sender: None,
             watermark: Some(0),
         })
@@ -162,7 +165,7 @@ impl Leader {
         self.may_be_synchronous
     }
 
-    /// Confirms `lsn` after the stream was closed.
+    /// Waits until the closed stream has released the slot, and confirms `lsn`.
     pub async fn advance_slot(&self, lsn: u64) -> Result<(), Error> {
         let name = &self.state.definition.slot;
         let release = "select pg_terminate_backend(active_pid, 5000) from pg_replication_slots
@@ -172,6 +175,19 @@ impl Leader {
         let advance = "select pg_replication_slot_advance(slot_name, $2) from pg_replication_slots
                         where slot_name = $1 and confirmed_flush_lsn < $2";
         slot::query_as_login(&self.client, advance, &[name, &PgLsn::from(lsn)]).await.map(drop)
+    }
+
+    /// Whether the slot nears `max_slot_wal_keep_size` with WAL that a new stream would release. Postgres keeps only one
+    /// candidate for `restart_lsn`, so it skips those that a stream decodes far ahead of its confirmations.
+    pub async fn needs_reopening(&mut self) -> Result<bool, Error> {
+        let sql = "select restart_lsn from pg_replication_slots
+                    where slot_name = $1 and 2 * (confirmed_flush_lsn - restart_lsn) > safe_wal_size";
+        let Some(row) = self.client.query_opt(sql, &[&self.state.definition.slot]).await? else {
+            return Ok(false);
+        };
+
+        let restart_lsn: PgLsn = row.try_get("restart_lsn")?;
+        Ok(self.reopened_at.replace(restart_lsn) != Some(restart_lsn))
     }
 
     /// The LSN up to which commits survive a failover that keeps the slot.

@@ -83,6 +83,10 @@ impl<'a> Sender<'a> {
         is_acked
     }
 
+    pub(super) fn is_throttled(&self) -> bool {
+        self.producer.as_ref().is_some_and(Producer::is_throttled)
+    }
+
     async fn take_producer(&mut self) -> Option<Producer> {
         if self.producer.is_some() || Instant::now() < self.next_connect_at {
             return self.producer.take();

@@ -54,6 +54,7 @@ pub(super) struct Stream<'a> {
     reopen_at: Option<Instant>,
     /// A store whose commit the stream has yet to pass. It dates the position while no event does.
     unpassed: Option<Checkpoint>,
+    /// Whether the open stream has passed its start.
     is_ready: bool,
     /// Before this LSN, events spill without waiting.
     spill_until: u64,
@@ -120,6 +121,7 @@ impl<'a> Stream<'a> {
                 self.reader =
                     self.leader.open(&self.setup.options.direct_session(&self.setup.source)).await?;
                 self.reopen_at = None;
+                self.is_ready = false;
             }
         }
         self.close().await
@@ -178,7 +180,7 @@ impl<'a> Stream<'a> {
         is_paused: bool,
         sender: &mut Sender<'_>,
     ) -> Result<Vec<SpillRow>, Error> {
-        let sources = self.leader.decode(rows).await?;
+        let mut sources = self.leader.decode(rows).await?;
         let mut events: Vec<Event> = sources.iter().map(|row| self.router.route(row)).collect();
 
         let may_wait =
@@ -193,17 +195,24 @@ impl<'a> Stream<'a> {
             }
             blocked.insert(UNKNOWN_KEY.to_owned());
         }
-        let is_acked = if is_paused || next_sendable.is_some() {
-            vec![false; events.len()]
-        } else {
-            tokio::select! {
+
+        let mut may_send = !is_paused && next_sendable.is_none();
+        while may_send {
+            let is_acked = tokio::select! {
                 biased;
-                is_acked = sender.send(&events, blocked) => is_acked,
+                is_acked = sender.send(&events, blocked.clone()) => is_acked,
                 never = self.reader.gather(self.setup.options.batch_size) => match never {},
+            };
+            remove_acked(&mut events, &is_acked);
+            remove_acked(&mut sources, &is_acked);
+
+            // The spill has the same quota, and would only add WAL.
+            may_send = sender.is_throttled() && is_acked.contains(&true) && !self.stop.is_cancelled();
+            if may_send && !events.is_empty() {
+                self.store_if_due().await?;
             }
-        };
-        let unsent = events.into_iter().enumerate().filter(|(position, _)| !is_acked[*position]);
-        unsent.map(|(position, event)| Ok(spilled::to_row(event, &sources[position])?)).collect()
+        }
+        events.into_iter().zip(&sources).map(|(event, source)| Ok(spilled::to_row(event, source)?)).collect()
     }
 
     /// Waits until the spill has no sendable row. Without this wait, new events would queue behind the
@@ -250,6 +259,9 @@ impl<'a> Stream<'a> {
         self.unpassed.get_or_insert(checkpoint);
 
         self.confirm_replicated(checkpoint).await?;
+        if self.is_ready && self.leader.needs_reopening().await? {
+            self.reopen_at = Some(Instant::now());
+        }
         Ok(checkpoint)
     }
 
@@ -279,7 +291,7 @@ impl<'a> Stream<'a> {
         let _confirmed = timeout(CLOSE_TIMEOUT, self.await_confirmed(last)).await;
         let _closed = timeout(CLOSE_TIMEOUT, self.reader.close()).await;
 
-        if self.leader.may_be_synchronous() {
+        if self.reopen_at.is_some() {
             self.leader.advance_slot(self.confirmed).await?;
         }
         Ok(())
@@ -297,4 +309,9 @@ impl<'a> Stream<'a> {
         }
         Ok(())
     }
+}
+
+fn remove_acked<T>(items: &mut Vec<T>, is_acked: &[bool]) {
+    let mut acks = is_acked.iter();
+    items.retain(|_| acks.next() != Some(&true));
 }
