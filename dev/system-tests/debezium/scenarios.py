@@ -51,6 +51,7 @@ class Scenario:
     stop: Stop | None = None
     # Brew must deliver every event unattended, even if Debezium does not.
     must_deliver: bool = False
+    allows_duplicates: bool = True
 
 
 def start(side: Side) -> None:
@@ -180,7 +181,9 @@ SCENARIOS = {
         modes=NAMED_TABLES,
     ),
     "swap-published-late": Scenario([CREATE_SUCCESSOR, RENAME_TABLES, SET_TABLE], modes=NAMED_TABLES),
-    "pg-repack": Scenario([repack], schema=f"create extension pg_repack; {TABLE}", must_deliver=True),
+    "pg-repack": Scenario(
+        [repack], schema=f"create extension pg_repack; {TABLE}", must_deliver=True, allows_duplicates=False
+    ),
     "publication-owner": Scenario([change_owner]),
     "publication-tables": Scenario(
         [

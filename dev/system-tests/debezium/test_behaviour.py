@@ -69,6 +69,7 @@ def test_behaviour(
         record_property("brew", str(outcome))
 
         assert outcome.is_ordered, brew.reader.events
+        assert cell.scenario.allows_duplicates or not outcome.duplicates
         if stop := cell.expected_stop():
             assert outcome.stop_cause, f"only a stop prevents the loss of {stop.prevented_loss}"
             recovered = recover(brew, stop.repair)
