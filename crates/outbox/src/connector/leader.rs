@@ -177,7 +177,7 @@ impl Leader {
         slot::query_as_login(&self.client, advance, &[name, &PgLsn::from(lsn)]).await.map(drop)
     }
 
-    /// Whether the slot nears `max_slot_wal_keep_size` with WAL that a new stream would release. Postgres keeps only one
+    /// Whether the slot nears `max_slot_wal_keep_size` with WAL that a new stream would release. Postgres keeps one
     /// candidate for `restart_lsn`, so it skips those that a stream decodes far ahead of its confirmations.
     pub async fn needs_reopening(&mut self) -> Result<bool, Error> {
         let sql = "select restart_lsn from pg_replication_slots
