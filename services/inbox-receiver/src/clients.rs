@@ -13,10 +13,12 @@ use messaging::{
     internal::{count_retry, start_span},
 };
 use opentelemetry::{KeyValue, metrics::Histogram};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use telemetry::{catalogue, internal::Repeats, metrics, spans};
 use tokio::{sync::Mutex, time::timeout};
 
 use crate::{
+    batch::{self, Batch},
     endpoint::Endpoint,
     event::{Event, envelope},
     partitions::Survey,
@@ -59,13 +61,24 @@ impl Clients {
         })
     }
 
-    pub(crate) async fn post(&self, request: Request) -> Done {
+    pub(crate) async fn post(&self, request: Request, batch: Batch) -> Done {
         let consumer = self.settings.consumer.as_str();
-        let event = &request.ticket.event;
-        let answer = self.post_event(event).await;
+        let event = &request.tickets[0].event;
+        let answer =
+            if batch.body.is_empty() { self.post_event(event).await } else { self.post_batch(batch).await };
         REQUESTS.record(answer.took.as_secs_f64(), &[KeyValue::new("group", consumer)]);
 
-        if !matches!(answer.outcome, Outcome::Success | Outcome::Rejected) {
+        let events = request.tickets.len();
+        if events > 1 && answer.outcome != Outcome::Success {
+            if let Some(times) = self.failures.count("batch") {
+                tracing::warn!(
+                    events,
+                    why = answer.text,
+                    times,
+                    "failed to deliver a batch; retrying its events"
+                );
+            }
+        } else if !matches!(answer.outcome, Outcome::Success | Outcome::Rejected | Outcome::TooLarge) {
             let reason = answer.outcome.failure().label();
             count_retry(consumer, reason);
             if let Some(times) = self.failures.count(reason) {
@@ -78,6 +91,15 @@ impl Clients {
             }
         }
         Done::Answered(request, answer)
+    }
+
+    async fn post_batch(&self, batch: Batch) -> Answer {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(batch::CONTENT_TYPE))]);
+        let answer = self.endpoint.post(headers, batch.body).await;
+        if answer.outcome != Outcome::Success {
+            batch.spans.iter().for_each(|span| spans::failed(span, "handler"));
+        }
+        answer
     }
 
     async fn post_event(&self, Event { record, .. }: &Event) -> Answer {

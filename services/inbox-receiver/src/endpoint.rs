@@ -125,7 +125,8 @@ impl Endpoint {
 fn classify(response: &Response) -> Outcome {
     match response.status().as_u16() {
         200..300 => Outcome::Success,
-        400 | 413 | 415 | 422 => Outcome::Rejected,
+        400 | 415 | 422 => Outcome::Rejected,
+        413 => Outcome::TooLarge,
         429 | 503 => {
             let seconds =
                 response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());

@@ -3,6 +3,7 @@
 //! An HTTP status is not proof. An offset passes a record only when the event's id is in the application's inbox, or
 //! when the event is stored there to wait. Start with `rules/mod.rs`. This program has no supported API.
 
+mod batch;
 mod clients;
 mod doctor;
 mod endpoint;

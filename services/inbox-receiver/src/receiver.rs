@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    batch::Batch,
     clients::{Clients, Done},
     event::Partition,
     partitions::Partitions,
@@ -61,7 +62,6 @@ struct Receiver<'a> {
     partitions: Partitions<'a>,
 
     running: FuturesUnordered<BoxFuture<'a, Done>>,
-    requests: usize,
     has_job: bool,
     has_dead_letters: bool,
     has_survey: bool,
@@ -95,7 +95,6 @@ impl<'a> Receiver<'a> {
             delivery: Delivery::new(clients.settings.policy()),
             partitions: Partitions::new(member),
             running: FuturesUnordered::new(),
-            requests: 0,
             has_job: false,
             has_dead_letters: false,
             has_survey: false,
@@ -149,7 +148,7 @@ impl<'a> Receiver<'a> {
 
     fn has_stopped(&self) -> bool {
         let needs_database = self.permit.is_some() && (self.has_job || self.delivery.has_checks());
-        self.is_stopping && self.requests == 0 && !self.has_dead_letters && !needs_database
+        self.is_stopping && self.delivery.requests == 0 && !self.has_dead_letters && !needs_database
     }
 
     /// Takes the prefetched records too, so that they share a check.
@@ -204,9 +203,12 @@ impl<'a> Receiver<'a> {
         if !is_allowed || self.is_stopping || now > self.job_ended_at + FRESH_FOR {
             return;
         }
-        while let Some(request) = self.delivery.take_request(now) {
-            self.requests += 1;
-            self.running.push(self.clients.post(request).boxed());
+
+        let mut batch = Batch::default();
+        while let Some(request) =
+            self.delivery.take_request(now, |event| batch.add(event, self.clients.settings))
+        {
+            self.running.push(self.clients.post(request, std::mem::take(&mut batch)).boxed());
         }
     }
 
@@ -267,7 +269,6 @@ impl<'a> Receiver<'a> {
         self.partitions.follow_rebalance(&mut self.delivery);
         match done {
             Done::Answered(request, answer) => {
-                self.requests -= 1;
                 self.delivery.answered(request, answer, now);
             }
             Done::DeadLettered(letters, acks) => {

@@ -6,11 +6,12 @@ use events::{Envelope, header};
 use messaging::internal::Verbatim;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
-use serde::de::IgnoredAny;
+use serde::{Serialize, de::IgnoredAny};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use uuid::Uuid;
 
 /// The binding encodes these characters, and every byte outside ASCII.
-const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+pub(crate) const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// Common servers refuse a request with more than 8 KB of headers, or with more than 100 of them.
@@ -45,32 +46,62 @@ impl Headers {
     }
 }
 
-pub(crate) fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
-    let attribute = |names: [&str; 2]| {
-        let mut values = names.into_iter().filter_map(|name| record.header(name));
-        values.find(|value| (1..=MAX_ATTRIBUTE_BYTES).contains(&value.len()))
-    };
-    let mut headers = Headers::default();
-    headers.add("ce-specversion", "1.0");
-    headers.add("ce-id", &envelope.event_id.0.to_string());
-    let source = attribute([header::CLOUDEVENTS_SOURCE, header::OUTBOX_SOURCE]);
-    headers.add_encoded("ce-source", source.unwrap_or(&record.topic));
-    headers.add_encoded(
-        "ce-type",
-        attribute([header::CLOUDEVENTS_TYPE, header::EVENT_TYPE]).unwrap_or("unknown"),
-    );
-    match record.omissions.has_null_value {
-        true => headers.add("ce-tombstone", "true"),
-        false => headers.add("content-type", content_type(record)),
+/// The attributes that a single request and a batch have in common.
+#[derive(Serialize)]
+pub(crate) struct Attributes<'a> {
+    specversion: &'static str,
+    id: Uuid,
+    source: &'a str,
+    #[serde(rename = "type")]
+    kind: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+    /// `None` for a tombstone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) datacontenttype: Option<&'a str>,
+}
+
+impl<'a> Attributes<'a> {
+    pub(crate) fn of(record: &'a Verbatim, envelope: &Envelope) -> Self {
+        let attribute = |names: [&str; 2]| {
+            let mut values = names.into_iter().filter_map(|name| record.header(name));
+            values.find(|value| (1..=MAX_ATTRIBUTE_BYTES).contains(&value.len()))
+        };
+        let time = attribute(["ce_time", header::CREATED_AT])
+            .and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
+
+        Self {
+            specversion: "1.0",
+            id: envelope.event_id.0,
+            source: attribute([header::CLOUDEVENTS_SOURCE, header::OUTBOX_SOURCE]).unwrap_or(&record.topic),
+            kind: attribute([header::CLOUDEVENTS_TYPE, header::EVENT_TYPE]).unwrap_or("unknown"),
+            subject: record.aggregate(),
+            time: time.and_then(|time| time.format(&Rfc3339).ok()),
+            datacontenttype: (!record.omissions.has_null_value).then(|| content_type(record)),
+        }
     }
-    if let Some(key) = record.aggregate() {
+}
+
+pub(crate) fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
+    let attributes = Attributes::of(record, envelope);
+    let mut headers = Headers::default();
+    headers.add("ce-specversion", attributes.specversion);
+    headers.add("ce-id", &attributes.id.to_string());
+    headers.add_encoded("ce-source", attributes.source);
+    headers.add_encoded("ce-type", attributes.kind);
+    match attributes.datacontenttype {
+        None => headers.add("ce-tombstone", "true"),
+        Some(content_type) => headers.add("content-type", content_type),
+    }
+    if let Some(key) = attributes.subject {
         headers.add_encoded("ce-subject", key);
     }
-    let time = attribute(["ce_time", header::CREATED_AT])
-        .and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
-    if let Some(time) = time.and_then(|time| time.format(&Rfc3339).ok()) {
+    if let Some(time) = attributes.time {
         headers.add("ce-time", &time);
     }
+
     envelope.trace.iter().for_each(|(name, value)| headers.add(name, value));
     headers.add("kafka-position", &record.place().to_string());
     if !record.omissions.has_null_key {
@@ -90,7 +121,7 @@ pub(crate) fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
 }
 
 /// The record's `dataschema` and extensions, by their CloudEvents names.
-fn other_attributes(record: &Verbatim) -> BTreeMap<&str, &str> {
+pub(crate) fn other_attributes(record: &Verbatim) -> BTreeMap<&str, &str> {
     let is_valid = |name: &&str| {
         !name.is_empty()
             && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))

@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    num::{NonZeroU16, NonZeroU64},
+    num::{NonZeroU16, NonZeroU64, NonZeroUsize},
     path::PathBuf,
     time::Duration,
 };
@@ -19,6 +19,7 @@ use crate::rules::retry::Policy;
 
 const DEFAULTS: &str = include_str!("../config/default.toml");
 const MAX_TIMEOUT_MS: u64 = 240_000;
+const MAX_BATCH: usize = 1000;
 
 #[derive(clap::Args)]
 pub(crate) struct Flags {
@@ -31,6 +32,9 @@ pub(crate) struct Flags {
     /// The URL of the handler.
     #[arg(long, global = true)]
     url: Option<String>,
+    /// Post up to N events per request, as a CloudEvents JSON batch.
+    #[arg(long, global = true, value_name = "N")]
+    batch: Option<usize>,
     /// Where a new consumer starts, such as 2026-03-01T12:00:00Z. By default, it reads all records.
     #[arg(long, global = true, value_name = "TIME")]
     start_from: Option<String>,
@@ -62,6 +66,8 @@ pub(crate) struct Handler {
     /// A URL can contain a password or a token.
     pub(crate) url: SecretString,
     pub(crate) concurrency: NonZeroU16,
+    pub(crate) batch: usize,
+    pub(crate) batch_bytes: NonZeroUsize,
     pub(crate) timeout_ms: u64,
     retry_for_ms: i64,
     max_retry_delay_ms: NonZeroU64,
@@ -95,6 +101,7 @@ impl Flags {
             ("BREW__TOPICS", Some(self.topic.join(",")).filter(|list| !list.is_empty())),
             ("BREW__START_FROM", self.start_from),
             ("BREW__HANDLER__URL", self.url),
+            ("BREW__HANDLER__BATCH", self.batch.map(|size| size.to_string())),
             ("BREW__DATABASE__URL", fallback("/database/url", "DATABASE_URL")),
             ("BREW__KAFKA__BROKERS", fallback("/kafka/brokers", "KAFKA_BROKERS")),
         ];
@@ -115,6 +122,7 @@ impl Settings {
             if self.dead_letters_hold_keys { Duration::from_hours(24) } else { Duration::from_mins(1) };
         Policy {
             concurrency: self.handler.concurrency.get().into(),
+            max_batch: self.handler.batch.max(1),
             retry_for: self.handler.retry_for_ms.try_into().map_or(usual_retry_for, Duration::from_millis),
             max_delay: Duration::from_millis(self.handler.max_retry_delay_ms.get()),
             dead_letters_hold_keys: self.dead_letters_hold_keys,
@@ -136,6 +144,7 @@ impl Settings {
                 "--topic and --consumer are too long for the topic {dead_letters}"
             );
         }
+        ensure!(self.handler.batch <= MAX_BATCH, "--batch must be at most {MAX_BATCH}");
         ensure!(self.handler.retry_for_ms >= -1, "handler.retry_for_ms must be -1 or more");
         ensure!(!self.id_header.is_empty(), "id_header must not be empty");
         ensure!(self.database.max_connections >= 2, "database.max_connections must be at least 2");

@@ -4,12 +4,13 @@
 //! these steps:
 //!
 //! 1. A **check** reads whether the event is in the inbox, or is held back by a predecessor.
-//! 2. The event is posted.
+//! 2. The event is posted, alone or with the first events of other lanes.
 //! 3. Another check finds its id, and the lane's next event starts. Otherwise [`retry`] decides what follows.
 //!
 //! A lane that cannot continue is stored, and leaves memory. The caller takes work from the `take_` methods, and passes
 //! the results back. It must run checks and [`Changes`] in turn, and revoke all partitions if one of those fails.
 
+mod batch_size;
 mod outage;
 pub(crate) mod position;
 pub(crate) mod retry;
@@ -29,6 +30,7 @@ use messaging::{Ack, internal::TopicPartition};
 use uuid::Uuid;
 
 use crate::event::{Event, KeyHash, Partition};
+use batch_size::BatchSize;
 use outage::HandlerState;
 use retry::{Answer, Failure, History, MAX_OVERLOAD_DELAY, Outcome, Policy, Priority, Schedule, Verdict};
 use window::Window;
@@ -67,7 +69,9 @@ pub(crate) enum Standing {
 }
 
 pub(crate) struct Request {
-    pub(crate) ticket: Ticket,
+    /// There is always one.
+    pub(crate) tickets: Vec<Ticket>,
+    is_split: bool,
     is_retry: bool,
     is_probe: bool,
 }
@@ -116,6 +120,16 @@ struct Lane {
     run: Run,
     /// The answer that the next check judges.
     answered: Option<Answered>,
+    /// The largest batch for the first event, after one of its batches has failed.
+    split_size: Option<usize>,
+}
+
+impl Lane {
+    /// An event that has failed, or that cannot be posted, goes alone.
+    fn batch_limit(&self) -> Option<usize> {
+        let Run { history, events, .. } = &self.run;
+        if history.attempts > 0 || events[0].id.is_none() { Some(1) } else { self.split_size }
+    }
 }
 
 struct Failed {
@@ -124,7 +138,9 @@ struct Failed {
 }
 
 struct Answered {
-    answer: Answer,
+    answer: Arc<Answer>,
+    /// The number of events in the request.
+    events: usize,
     at: Instant,
     is_probe: bool,
 }
@@ -152,7 +168,9 @@ pub(crate) struct Delivery {
 
     /// The keys that have a request. It can outlast its lane.
     busy_keys: HashSet<KeyHash>,
+    pub(crate) requests: usize,
     retries_in_flight: usize,
+    batch_size: BatchSize,
     /// The events of revoked lanes for which a request may still commit.
     interrupted: BTreeSet<Uuid>,
     /// The failures in the latest changes, and in changes that did not commit. Such an event is stored without another
@@ -181,7 +199,9 @@ impl Delivery {
             applied_rows: Vec::new(),
             has_finished_run: false,
             busy_keys: HashSet::new(),
+            requests: 0,
             retries_in_flight: 0,
+            batch_size: BatchSize::new(policy.max_batch),
             interrupted: BTreeSet::new(),
             saving: BTreeMap::new(),
             unsaved: BTreeMap::new(),
@@ -258,7 +278,7 @@ impl Delivery {
     pub(crate) fn load(&mut self, run: Run) {
         if self.windows.contains_key(&run.partition) {
             self.last_lane += 1;
-            self.lanes.insert(self.last_lane, Lane { run, answered: None });
+            self.lanes.insert(self.last_lane, Lane { run, answered: None, split_size: None });
             self.unchecked.push_back(self.last_lane);
         }
     }
@@ -326,7 +346,25 @@ impl Delivery {
                     return;
                 }
 
-                let verdict = lane.run.history.record(answered.answer, answered.is_probe, &self.policy);
+                if answered.events > 1 {
+                    // A proxy's 502 can also mean that one of the events has crashed the handler.
+                    lane.split_size = match answered.answer.outcome {
+                        Outcome::Overloaded { .. } | Outcome::BadGateway if self.handler.is_down() => {
+                            lane.split_size
+                        }
+                        Outcome::Success | Outcome::TimedOut => Some(1),
+                        _ => Some(answered.events.div_ceil(2)),
+                    };
+                    lane.run.history.is_unproved |= is_success;
+                    self.ready[lane.run.priority as usize].push_back(id);
+                    return;
+                }
+
+                let verdict = lane.run.history.record(
+                    Arc::unwrap_or_clone(answered.answer),
+                    answered.is_probe,
+                    &self.policy,
+                );
                 self.follow(id, verdict, now);
             }
         }
@@ -341,10 +379,15 @@ impl Delivery {
     }
 
     pub(crate) fn has_free_slot(&self) -> bool {
-        self.busy_keys.len() < self.policy.concurrency
+        self.requests < self.policy.concurrency
     }
 
-    pub(crate) fn take_request(&mut self, now: Instant) -> Option<Request> {
+    /// `add` gets each event in turn, and returns false if the request has no room for it. It must accept the first.
+    pub(crate) fn take_request(
+        &mut self,
+        now: Instant,
+        mut add: impl FnMut(&Event) -> bool,
+    ) -> Option<Request> {
         use Priority::{Ordinary, Requested, Retry, TimedOut};
         if !self.has_free_slot() || !self.handler.allows_request(now) {
             return None;
@@ -357,39 +400,72 @@ impl Delivery {
             true if is_probe || self.policy.concurrency == 1 => &[Requested, Ordinary, Retry, TimedOut],
             true => &[Requested, Retry, TimedOut, Ordinary],
         };
-        let request = order.iter().find_map(|&priority| {
-            Some(Request { ticket: self.take_ready(priority)?, is_retry: priority != Ordinary, is_probe })
-        })?;
+        let request = order.iter().find_map(|&priority| self.take_ready(priority, is_probe, &mut add))?;
 
-        self.busy_keys.insert(request.ticket.event.key_hash);
+        self.requests += 1;
         self.retries_in_flight += usize::from(request.is_retry);
         self.handler.start_request(now);
         Some(request)
     }
 
-    fn take_ready(&mut self, priority: Priority) -> Option<Ticket> {
+    /// Takes consecutive lanes with the same limit, so that the rest of a failed batch is not mixed with new events.
+    fn take_ready(
+        &mut self,
+        priority: Priority,
+        is_probe: bool,
+        add: &mut impl FnMut(&Event) -> bool,
+    ) -> Option<Request> {
         let queue = &mut self.ready[priority as usize];
         let index =
             queue.iter().position(|id| !self.busy_keys.contains(&self.lanes[id].run.events[0].key_hash))?;
-        let id = queue.remove(index)?;
-        self.ticket(id)
+        let limit = self.lanes[&queue[index]].batch_limit();
+        let size = if is_probe { 1 } else { self.batch_size.current.min(limit.unwrap_or(usize::MAX)) };
+
+        let mut tickets = Vec::new();
+        while let Some(&id) = queue.get(index).filter(|_| tickets.len() < size) {
+            let lane = &self.lanes[&id];
+            let event = &lane.run.events[0];
+            if lane.batch_limit() != limit || self.busy_keys.contains(&event.key_hash) || !add(event) {
+                break;
+            }
+            queue.remove(index);
+            self.busy_keys.insert(event.key_hash);
+            tickets.push(Ticket { lane: id, event: event.clone() });
+        }
+        Some(Request {
+            tickets,
+            is_split: limit.is_some(),
+            is_retry: priority != Priority::Ordinary,
+            is_probe,
+        })
     }
 
-    pub(crate) fn answered(
-        &mut self,
-        Request { ticket, is_retry, is_probe }: Request,
-        answer: Answer,
-        now: Instant,
-    ) {
-        self.busy_keys.remove(&ticket.event.key_hash);
+    pub(crate) fn answered(&mut self, request: Request, answer: Answer, now: Instant) {
+        let Request { tickets, is_split, is_retry, is_probe } = request;
+        let events = tickets.len();
+        let outcome = answer.outcome;
+        self.requests -= 1;
         self.retries_in_flight -= usize::from(is_retry);
-        self.handler.record(answer.outcome, ticket.event.key_hash, is_retry, now);
+        self.batch_size.record(&answer, events, is_split, now);
 
-        let Some(lane) = self.lanes.get_mut(&ticket.lane) else { return };
-        lane.run.history.may_commit |= answer.outcome.may_commit();
-        lane.answered =
-            (answer.outcome != Outcome::Unreachable).then_some(Answered { answer, at: now, is_probe });
-        self.unchecked.push_back(ticket.lane);
+        let answer = Arc::new(answer);
+        let is_blameless = events > 1 && matches!(outcome.failure(), Failure::Rejected | Failure::Failing);
+        for Ticket { lane: id, event } in tickets {
+            self.busy_keys.remove(&event.key_hash);
+            if !is_blameless {
+                self.handler.record(outcome, event.key_hash, is_retry, now);
+            }
+
+            let Some(lane) = self.lanes.get_mut(&id) else { continue };
+            lane.run.history.may_commit |= outcome.may_commit();
+            lane.answered = (outcome != Outcome::Unreachable).then(|| Answered {
+                answer: answer.clone(),
+                events,
+                at: now,
+                is_probe,
+            });
+            self.unchecked.push_back(id);
+        }
     }
 
     pub(crate) fn take_dead_letters(&mut self) -> Vec<DeadLetter> {
@@ -462,7 +538,8 @@ impl Delivery {
     }
 
     fn finish_first(&mut self, id: LaneId, is_answered: bool) {
-        let Some(Lane { run, .. }) = self.lanes.get_mut(&id) else { return };
+        let Some(Lane { run, split_size, .. }) = self.lanes.get_mut(&id) else { return };
+        *split_size = None;
         let event = run.events[0].clone();
         match take(&mut run.history).attempts > 0 || is_answered {
             true => self.tally.applied += 1,

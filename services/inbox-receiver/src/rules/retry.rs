@@ -6,7 +6,7 @@ use std::time::Duration;
 const QUICK_ATTEMPTS: i32 = 3;
 const QUICK_DELAY: Duration = Duration::from_millis(100);
 /// A slower failure gets no quick retry, because quick retries can use all slots.
-const QUICK_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const QUICK_LIMIT: Duration = Duration::from_secs(1);
 const MIN_DELAY: Duration = Duration::from_secs(1);
 /// The delay of a failed probe does not grow, so that its key follows soon after the outage.
 const PROBE_DELAY: Duration = Duration::from_secs(5);
@@ -26,6 +26,8 @@ pub(crate) enum Outcome {
     Success,
     /// The event can never be applied.
     Rejected,
+    /// The status was 413.
+    TooLarge,
     /// The request was not sent.
     Unreachable,
     /// The status was 429 or 503.
@@ -48,7 +50,7 @@ impl Outcome {
     pub(crate) fn failure(self) -> Failure {
         match self {
             Self::Success => Failure::NoProof,
-            Self::Rejected => Failure::Rejected,
+            Self::Rejected | Self::TooLarge => Failure::Rejected,
             Self::Unreachable | Self::Overloaded { .. } | Self::BadGateway => Failure::Unavailable,
             Self::Disconnected | Self::TimedOut | Self::Failed => Failure::Failing,
         }
@@ -120,6 +122,7 @@ pub(super) enum Verdict {
 #[derive(Clone, Copy)]
 pub(crate) struct Policy {
     pub(crate) concurrency: usize,
+    pub(crate) max_batch: usize,
     pub(crate) retry_for: Duration,
     pub(crate) max_delay: Duration,
     pub(crate) dead_letters_hold_keys: bool,
@@ -141,7 +144,7 @@ impl History {
         let store = |delay| Verdict::Store(Schedule::After { delay, priority });
 
         match outcome {
-            Outcome::Rejected => Verdict::DeadLetter,
+            Outcome::Rejected | Outcome::TooLarge => Verdict::DeadLetter,
             Outcome::Success => {
                 self.error = "the handler answered 2xx, but the id is not in the inbox".to_owned();
                 let is_second = std::mem::replace(&mut self.is_unproved, true);

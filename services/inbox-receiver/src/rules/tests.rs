@@ -15,7 +15,8 @@ use crate::event::WaitingRow;
 const SEEDS: u64 = 300;
 const RECORDS: i64 = 60;
 const FAULTY_STEPS: usize = 2_000;
-const FAULTS: [Outcome; 8] = [
+const FAULTS: [Outcome; 9] = [
+    Outcome::TooLarge,
     Outcome::Success,
     Outcome::Rejected,
     Outcome::Unreachable,
@@ -57,6 +58,7 @@ struct World {
     /// The events whose requests this process knows may still commit.
     late: BTreeSet<i64>,
     dead_letters: BTreeSet<i64>,
+    failed_alone: BTreeSet<i64>,
     /// The events that were parked without holding their keys.
     overtakable: BTreeSet<i64>,
 }
@@ -66,6 +68,7 @@ impl World {
         let mut random = Rng::with_seed(seed);
         let policy = Policy {
             concurrency: random.usize(1..9),
+            max_batch: if random.bool() { 1 } else { random.usize(2..12) },
             retry_for: Duration::from_secs(random.u64(0..20)),
             max_delay: Duration::from_secs(10),
             dead_letters_hold_keys: random.bool(),
@@ -84,6 +87,7 @@ impl World {
             checked: BTreeSet::new(),
             late: BTreeSet::new(),
             dead_letters: BTreeSet::new(),
+            failed_alone: BTreeSet::new(),
             overtakable: BTreeSet::new(),
         };
         world.reassign();
@@ -150,13 +154,18 @@ impl World {
     }
 
     fn post(&mut self) {
-        let Some(request) = self.delivery.take_request(self.now) else { return };
-        let offset = request.ticket.event.first_offset;
-        assert!(self.checked.remove(&offset), "{offset} is posted without a check");
-        for earlier in self.unapplied_predecessors(offset) {
-            assert!(self.overtakable.contains(&earlier), "{offset} overtakes {earlier}");
+        let Some(request) = self.delivery.take_request(self.now, |_| true) else { return };
+        assert!((1..=self.delivery.policy.max_batch).contains(&request.tickets.len()));
+
+        let mut posted = Vec::from_iter(self.requests.iter().flat_map(offsets));
+        for offset in offsets(&request) {
+            assert!(self.checked.remove(&offset), "{offset} is posted without a check");
+            for earlier in self.unapplied_predecessors(offset) {
+                assert!(self.overtakable.contains(&earlier), "{offset} overtakes {earlier}");
+            }
+            assert!(posted.iter().all(|other| !self.shares_key(*other, offset)));
+            posted.push(offset);
         }
-        assert!(self.requests.iter().all(|other| !self.shares_key(other.ticket.event.first_offset, offset)));
 
         self.requests.push(request);
         let slots = self.delivery.policy.concurrency;
@@ -167,13 +176,20 @@ impl World {
     fn answer(&mut self) {
         let Some(index) = self.random.choice(0..self.requests.len()) else { return };
         let request = self.requests.swap_remove(index);
-        let offset = request.ticket.event.first_offset;
 
         let fault = self.random.choice(FAULTS).filter(|_| self.has_faults && self.random.bool());
-        match fault {
-            None => self.database.inbox.extend([offset]),
-            Some(outcome) => self.late.extend(outcome.may_commit().then_some(offset)),
+        let is_alone = request.tickets.len() == 1;
+        for offset in offsets(&request) {
+            // A handler can commit a part of a batch.
+            match fault.filter(|_| is_alone || self.random.bool()) {
+                None => self.database.inbox.extend([offset]),
+                Some(outcome) => {
+                    self.late.extend(outcome.may_commit().then_some(offset));
+                    self.failed_alone.extend(is_alone.then_some(offset));
+                }
+            }
         }
+
         let answer =
             Answer { outcome: fault.unwrap_or(Outcome::Success), text: String::new(), took: Duration::ZERO };
         self.delivery.answered(request, answer, self.now);
@@ -209,6 +225,10 @@ impl World {
 
     fn store(&mut self, Waiting { event, history, schedule, holds_key }: Waiting) {
         let offset = event.first_offset;
+        assert!(
+            history.attempts == 0 || self.failed_alone.contains(&offset),
+            "{offset} is blamed for its batch"
+        );
         if let Schedule::Parked { .. } = schedule {
             assert!(
                 self.dead_letters.contains(&offset) || history.is_unproved,
@@ -306,6 +326,10 @@ impl World {
     }
 }
 
+fn offsets(request: &Request) -> impl Iterator<Item = i64> {
+    request.tickets.iter().map(|ticket| ticket.event.first_offset)
+}
+
 #[test]
 fn invariants_hold_under_faults_and_every_key_heals() {
     for seed in 0..SEEDS {
@@ -342,6 +366,7 @@ fn healthy_stream_stores_no_event() {
 fn attempts(outcome: Outcome) -> impl Iterator<Item = Duration> {
     let policy = Policy {
         concurrency: 16,
+        max_batch: 1,
         retry_for: Duration::from_hours(24),
         max_delay: Duration::from_mins(5),
         dead_letters_hold_keys: true,
