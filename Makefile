@@ -132,9 +132,11 @@ bench: $(GO_POLLER) $(addsuffix /ready,$(BENCH_JARS)) ## Measure Brew and its pe
 bench-receiver: $(TARGET)/handlers/ready $(TARGET)/http-load ## Compare inbox-receiver with direct HTTP load (release build)
 bench-waiting: $(TARGET)/handlers/ready ## Measure inbox-receiver beside rejected, hanging and failing events (release build)
 bench-timers: ## Measure the lateness and the cost of timers (release build)
-bench-receiver bench-waiting bench-timers: bench-%: $(VENV)/ready
+# To run a selection: BENCH="--parts rates peer --rounds 1"
+bench-batches: ## Compare inbox-receiver's batches with single requests and a Python consumer (release build)
+bench-receiver bench-waiting bench-timers bench-batches: bench-%: $(VENV)/ready
 	@$(RELEASE) && BREW_BIN=$(TARGET)/release BREW_POSTGRES=system $(TARGET)/release/brew local run --profile $@ -- \
-	    $(HARNESS_PYTHON) dev/bench/bench_$*.py $(TARGET)/$@
+	    $(HARNESS_PYTHON) -u dev/bench/bench_$*.py $(TARGET)/$@ $(BENCH)
 $(TARGET)/http-load: dev/bench/http_load.go
 	@go build -o $@ $<
 
@@ -252,6 +254,7 @@ HANDLERS := $(TARGET)/handlers
 $(HANDLERS)/ready: $(shell find docs/outbox/handlers -type f)
 	@mkdir -p $(@D) && cp -r docs/outbox/handlers/. $(@D)
 	@go build -C $(@D)/go -o handle .
+	@go build -C $(@D)/go -o handle-batch ./batch
 	@cd $(@D)/node && npm install --silent --no-package-lock && npm run --silent check
 	@mvn --quiet --batch-mode --file $(@D)/java/pom.xml dependency:copy-dependencies && touch $@
 
@@ -380,7 +383,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 
 DEV_PYTHON := dev/harness dev/soak dev/bench dev/system-tests
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
-EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py docs/outbox/handlers/handle.py
+EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py $(wildcard docs/outbox/handlers/*.py)
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh

@@ -25,6 +25,8 @@ COMMANDS = {
     "go": f"{HANDLERS}/go/handle",
     "typescript": f"/usr/bin/env -C {HANDLERS}/node node --import tsx handle.ts",
     "java": f"/usr/bin/env java -cp {HANDLERS}/java/lib/* {HANDLERS}/java/Handle.java",
+    "python-batch": f"{sys.executable} {HANDLERS}/handle_batch.py",
+    "go-batch": f"{HANDLERS}/go/handle-batch",
 }
 # With this status, the handler closes the connection without an answer.
 CRASH = 0
