@@ -3,7 +3,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, anyhow};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use reqwest::{Client, RequestBuilder, Response, Url, redirect::Policy};
+use serde::de::IgnoredAny;
+use serde_json::json;
 use telemetry::internal::{read_limited, redact};
 use tokio::{sync::watch, time::sleep};
 
@@ -24,25 +27,34 @@ pub(super) struct Handler {
     url: Url,
     token: Option<String>,
     payload: String,
-    queue: watch::Sender<VecDeque<Event>>,
+    takes_batches: bool,
+    /// The events of each pending request.
+    queue: watch::Sender<VecDeque<Vec<Event>>>,
     /// The status with which the handler answered the unreadable event.
     unreadable_status: watch::Sender<u16>,
 }
 
 impl Handler {
-    pub(super) fn new(url: &str, payload: &str) -> anyhow::Result<Self> {
+    pub(super) fn new(url: &str, payload: &str, takes_batches: bool) -> anyhow::Result<Self> {
         Ok(Self {
             client: telemetry::proxy::client_for(url).redirect(Policy::none()).timeout(TIMEOUT).build()?,
             url: url.parse().context("--handler must be a URL")?,
             token: std::env::var("BREW__HANDLER__TOKEN").ok(),
             payload: payload.to_owned(),
+            takes_batches,
             queue: watch::Sender::default(),
             unreadable_status: watch::Sender::default(),
         })
     }
 
+    /// Queues one request for each event.
     pub(super) fn send(&self, events: &[&Event]) {
-        self.queue.send_modify(|queue| queue.extend(events.iter().copied().cloned()));
+        self.queue.send_modify(|queue| queue.extend(events.iter().map(|&event| vec![event.clone()])));
+    }
+
+    /// Queues one request for all of `events`.
+    pub(super) fn send_batch(&self, events: &[&Event]) {
+        self.queue.send_modify(|queue| queue.push_back(events.iter().copied().cloned().collect()));
     }
 
     pub(super) fn describe_unreadable(&self) -> Result<String, String> {
@@ -54,7 +66,7 @@ impl Handler {
         }
     }
 
-    /// Posts the events in order. A readable event is repeated until the handler succeeds.
+    /// Posts the events in order. A request with only readable events is repeated until the handler succeeds.
     /// Returns only if the requests do not reach the handler's code.
     pub(super) async fn post_all(&self) -> anyhow::Error {
         let mut refusals = 0;
@@ -62,14 +74,15 @@ impl Handler {
         let mut last_failure = String::new();
         loop {
             let next = queue.borrow_and_update().front().cloned();
-            let Some(event) = next else {
+            let Some(events) = next else {
                 let _never_closed = queue.changed().await;
                 continue;
             };
-            let response = self.request(&event).send().await;
+            let is_readable = events.iter().all(|event| event.is_readable);
+            let response = self.request(&events).send().await;
             let failure = match response.as_ref().map(Response::status) {
-                Ok(status) if status.is_success() || !event.is_readable => {
-                    if !event.is_readable {
+                Ok(status) if status.is_success() || !is_readable => {
+                    if !is_readable {
                         self.unreadable_status.send_replace(status.as_u16());
                     }
                     self.queue.send_modify(|queue| _ = queue.pop_front());
@@ -108,9 +121,16 @@ impl Handler {
         }
     }
 
-    fn request(&self, event: &Event) -> RequestBuilder {
-        let request = self
-            .client
+    fn request(&self, events: &[Event]) -> RequestBuilder {
+        let request = match events {
+            [event] if !self.takes_batches => self.single_request(event),
+            _ => self.batch_request(events),
+        };
+        self.token.iter().fold(request, RequestBuilder::bearer_auth)
+    }
+
+    fn single_request(&self, event: &Event) -> RequestBuilder {
+        self.client
             .post(self.url.clone())
             .header("ce-specversion", "1.0")
             .header("ce-id", event.id.to_string())
@@ -119,7 +139,40 @@ impl Handler {
             .header("ce-subject", KEY)
             .header("content-type", events::header::JSON)
             .header("kafka-header-outbox-id", event.outbox_id)
-            .body(event.payload(&self.payload));
-        self.token.iter().fold(request, RequestBuilder::bearer_auth)
+            .body(event.payload(&self.payload))
+    }
+
+    fn batch_request(&self, events: &[Event]) -> RequestBuilder {
+        let elements: Vec<String> = events.iter().map(|event| self.batch_element(event)).collect();
+        self.client
+            .post(self.url.clone())
+            .header("content-type", "application/cloudevents-batch+json")
+            .body(format!("[{}]", elements.join(",")))
+    }
+
+    fn batch_element(&self, event: &Event) -> String {
+        // A handler may rely on a batch having at most one event per key.
+        let key = format!("{KEY}-{}", event.marker);
+        let mut element = json!({
+            "specversion": "1.0",
+            "id": event.id.to_string(),
+            "source": event.source,
+            "type": event_type(&self.payload),
+            "subject": key,
+            "datacontenttype": events::header::JSON,
+            "kafkaposition": format!("selftest/0/{}", event.outbox_id),
+            "kafkakey": key,
+            "kafkaheaders": format!("outbox-id={}", event.outbox_id),
+        });
+
+        let payload = event.payload(&self.payload);
+        if serde_json::from_slice::<IgnoredAny>(&payload).is_err() {
+            element["data_base64"] = STANDARD.encode(&payload).into();
+            return element.to_string();
+        }
+
+        // The payload is inserted as text, because parsing it would round its numbers.
+        let attributes = element.to_string();
+        format!(r#"{},"data":{}}}"#, attributes.trim_end_matches('}'), String::from_utf8_lossy(&payload))
     }
 }

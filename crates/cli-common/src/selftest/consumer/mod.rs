@@ -39,6 +39,7 @@ const BLOCKED_SESSIONS: &str =
     "from pg_stat_activity where $1 = any (pg_blocking_pids(pid)) and backend_type = 'client backend'";
 
 const WRONG_KEY: &str = "deduplicate on the header event-id, not on outbox-id";
+const WRONG_SELECTION: &str = "pass every id to inbox_accept_batch, and apply exactly those that it returns";
 const WRONG_TRANSACTION: &str =
     "accept the id and apply the event in one transaction, and commit the offset or answer after it";
 
@@ -66,6 +67,9 @@ pub struct Args {
     /// Test a handler for inbox-receiver at this URL. This needs no Kafka, and no command if the handler is running.
     #[arg(long, value_name = "URL", conflicts_with = "topic")]
     handler: Option<String>,
+    /// Post CloudEvents batches to the handler, as inbox-receiver --batch does.
+    #[arg(long, requires = "handler", conflicts_with = "topic")]
+    batch: bool,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
@@ -104,7 +108,7 @@ pub async fn run_with(
         interrupt.run_until_signal(test.run(&table)).await
     };
     let checks = if let Some(url) = &args.handler {
-        let handler = Handler::new(url, &args.payload)?;
+        let handler = Handler::new(url, &args.payload, args.batch)?;
         tokio::select! {
             checks = run(Channel::Http(&handler), &[]) => checks?,
             error = handler.post_all() => return Err(error),
@@ -186,7 +190,12 @@ impl Test<'_> {
             (self.inbox_table(&repeated).await?, [10, 12].map(|id| Event::new("shop", id)));
         let is_handler = matches!(self.channel, Channel::Http(_));
         if is_handler && inbox.is_none() {
-            let fix = "call inbox_accept with the header ce-id, or inbox-receiver waits for every event";
+            let fix = match self.args.batch {
+                true => {
+                    "call inbox_accept_batch with each event's id, or inbox-receiver waits for every event"
+                }
+                false => "call inbox_accept with the header ce-id, or inbox-receiver waits for every event",
+            };
             checks.push(Check::new("the id is in the inbox", Err(fix.to_owned())));
             return Ok(checks);
         }
@@ -226,7 +235,47 @@ impl Test<'_> {
         checks.push(
             self.once("duplicates are skipped", &[&repeated], "call inbox_accept for each record").await?,
         );
+
+        if let Channel::Http(handler) = self.channel
+            && self.args.batch
+        {
+            checks.push(self.check_mixed_batch(handler).await?);
+            // A request that the handler keeps refusing would block the next check.
+            if checks.last().is_some_and(Check::passed) {
+                checks.push(self.check_failed_batch(handler).await?);
+            }
+        }
         Ok(checks)
+    }
+
+    async fn check_mixed_batch(&mut self, handler: &Handler) -> anyhow::Result<Check> {
+        let name = "a batch mixes applied and new events";
+        let [first, applied, last] = [20, 21, 22].map(|id| Event::new("shop", id));
+        let batch = [&first, &applied, &last];
+
+        handler.send(&[&applied]);
+        handler.send_batch(&batch);
+        // The repetition exposes a handler that has stored only some of the ids.
+        handler.send_batch(&batch);
+
+        match self.catch_up(23).await? {
+            Ok(()) => self.once(name, &batch, WRONG_SELECTION).await,
+            Err(why) => Ok(Check::new(name, Err(why))),
+        }
+    }
+
+    /// The handler may commit any part of a batch, but never an id without its effect.
+    async fn check_failed_batch(&mut self, handler: &Handler) -> anyhow::Result<Check> {
+        let name = "a failed batch loses no event";
+        let [first, last] = [30, 32].map(|id| Event::new("shop", id));
+
+        handler.send_batch(&[&first, &Event::unreadable("shop", 31), &last]);
+        handler.send(&[&first, &last]);
+
+        match self.catch_up(33).await? {
+            Ok(()) => self.once(name, &[&first, &last], "roll back the batch if an event fails").await,
+            Err(why) => Ok(Check::new(name, Err(why))),
+        }
     }
 
     async fn effects(&self, event: &Event) -> anyhow::Result<i64> {
