@@ -40,6 +40,7 @@ sources: {}
 #     secret: loyalty-database
 #     # Optional, with their defaults.
 #     consumer: loyalty
+#     batch: 0  # The maximum events per request, for a batch handler. 0 posts single requests.
 #     replicas: 2
 #     secrets: []
 #     env: {}

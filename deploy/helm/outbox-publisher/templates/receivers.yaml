@@ -16,6 +16,9 @@ spec:
             {{- with $values.url }}
             - {{ printf "--url=%s" . | quote }}
             {{- end }}
+            {{- with $values.batch }}
+            - {{ printf "--batch=%d" (int .) | quote }}
+            {{- end }}
           ports:
             - { name: admin, containerPort: 9100 }
           livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5 }
