@@ -14,6 +14,7 @@ from time import sleep
 from typing import Any
 
 import pytest
+from batch_format import events_of
 from cloudevents.http import from_http
 
 from harness.application import COMMANDS, HANDLERS, Application, Request, await_text
@@ -46,13 +47,15 @@ def test_slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> N
 
 
 @pytest.mark.timeout(1200)
-def test_slow_chain_applies_each_event_once_and_in_order(first: Application) -> None:
+@pytest.mark.parametrize("batch", ["0", "20"], ids=["single", "batch"])
+def test_slow_chain_applies_each_event_once_and_in_order(first: Application, batch: str) -> None:
     source = first.enter_context(Application(first.supervisor.logs))
     second = first.enter_context(Application(first.supervisor.logs))
     source.start("outbox-publisher")
     first.start("outbox-publisher")
-    handlers = [first.start(COMMANDS["python"], FOLLOW_UP_TOPIC=second.name), second.start(COMMANDS["go"])]
-    receivers = [first.start_receiver(), second.start_receiver()]
+    python, go = ("python", "go") if batch == "0" else ("python-batch", "go-batch")
+    handlers = [first.start(COMMANDS[python], FOLLOW_UP_TOPIC=second.name), second.start(COMMANDS[go])]
+    receivers = [app.start_receiver(handler__batch=batch) for app in (first, second)]
 
     def kill(processes: list[Process]) -> None:
         for process in processes:
@@ -81,7 +84,7 @@ def test_slow_chain_applies_each_event_once_and_in_order(first: Application) -> 
     faults: list[Callable[[], object]] = [
         partial(kill, receivers),
         partial(kill, handlers),
-        lambda: [first.start_receiver(), second.start_receiver()],
+        lambda: [app.start_receiver(handler__batch=batch) for app in (first, second)],
         partial(freeze, receivers),
         partial(freeze, handlers),
         database_outage,
@@ -127,10 +130,11 @@ def test_one_trace_runs_through_both_services(first: Application) -> None:
     until("the trace", lambda: all(span in page(jaeger, f"/api/traces/{trace}") for span in spans))
 
 
-def test_restore_is_replayed_before_the_next_event(app: Application) -> None:
-    app.serve(app.apply)
+@pytest.mark.parametrize("batch", ["0", "20"], ids=["single", "batch"])
+def test_restore_is_replayed_before_the_next_event(app: Application, batch: str) -> None:
+    app.serve(lambda request: max(map(app.apply, events_of(request))))
     app.back_up()
-    app.start_receiver()
+    app.start_receiver(handler__batch=batch)
     app.send("a1", "a2")
     until("the offset", lambda: app.stored_offsets() == 2)
     app.restore()
@@ -297,9 +301,10 @@ def test_discard_guesses_no_id(app: Application) -> None:
     assert app.sql(f"select inbox_accept('{app.name}', '42')") is True
 
 
-def selftest(app: Application, command: list[str]) -> list[str]:
+def selftest(app: Application, command: list[str], takes_batches: bool = False) -> list[str]:
     """Returns the failed checks."""
-    options = f"inbox selftest --json --handler {app.handler_url} --table ratings_seen --count".split()
+    batch = "--batch" if takes_batches else ""
+    options = f"inbox selftest --json {batch} --handler {app.handler_url} --table ratings_seen --count".split()
     count = "select count(*) from ratings_seen where id = $1"
     environment = app.environment | {"PATH": os.environ["PATH"]}
     line = [str(PROGRAMS / "brew"), *options, count, "--", *command]
@@ -311,7 +316,7 @@ def selftest(app: Application, command: list[str]) -> list[str]:
 
 
 def test_example_handlers_pass_the_selftest(app: Application) -> None:
-    failed = {language: selftest(app, command.split()) for language, command in COMMANDS.items()}
+    failed = {name: selftest(app, command.split(), name.endswith("-batch")) for name, command in COMMANDS.items()}
     assert not any(failed.values()), failed
     app.start(COMMANDS["typescript"])
     assert selftest(app, []) == []

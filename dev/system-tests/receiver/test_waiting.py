@@ -4,6 +4,7 @@ from threading import Event
 from time import sleep
 
 import pytest
+from batch_format import events_of
 
 from harness.application import CRASH, Application, Request, await_text, metric
 from harness.installation import until
@@ -216,18 +217,27 @@ def test_waiting_record_is_posted_unchanged_with_its_attributes(app: Application
 
 
 @pytest.mark.alone
-def test_slow_waiting_events_survive_kills_freezes_rebalances_and_a_restore(app: Application) -> None:
+@pytest.mark.parametrize("batch", ["0", "20"], ids=["single", "batch"])
+def test_slow_waiting_events_survive_kills_freezes_rebalances_and_a_restore(app: Application, batch: str) -> None:
     """Every fortieth event fails until it is stored, so each fault meets keys that are failing or draining."""
     is_flaky = Event()
     is_flaky.set()
+    failed_alone: list[bytes] = []
 
     def answer(request: Request) -> int:
-        is_bad = is_flaky.is_set() and int(request.body[1:]) % 40 == 0
-        return 500 if is_bad and app.requests.count(request) <= 3 else app.apply(request)
+        """The events before a bad one stay committed."""
+        events = events_of(request)
+        for event in events:
+            if is_flaky.is_set() and int(event.body[1:]) % 40 == 0 and failed_alone.count(event.body) < 3:
+                if len(events) == 1:
+                    failed_alone.append(event.body)
+                return 500
+            app.apply(event)
+        return 204
 
     app.serve(answer)
     stream = Stream(app, "ad")
-    first = app.start_receiver()
+    first = app.start_receiver(handler__batch=batch)
 
     def progress() -> None:
         app.await_applied(len(app.applied()) + 200)
@@ -238,7 +248,7 @@ def test_slow_waiting_events_survive_kills_freezes_rebalances_and_a_restore(app:
     first.start()
     progress()
     app.back_up()
-    second = app.start_receiver()
+    second = app.start_receiver(handler__batch=batch)
     until("the rebalance", lambda: app.assignments() == [3, 3])
     progress()
     first.freeze()
