@@ -187,21 +187,18 @@ impl Store {
                     (&column(&events, |event| event.generation), Type::TIMESTAMPTZ_ARRAY),
                     (&column(&events, |event| event.first_offset), Type::INT8_ARRAY),
                     (&column(&events, |event| event.key.as_ref().map(String::as_bytes)), Type::BYTEA_ARRAY),
+                    (&column(&events, |event| event.row.is_none()), Type::BOOL_ARRAY),
                 ],
             )
             .await?;
 
-        let mut standings = Vec::new();
-        for (event, row) in events.iter().zip(&rows) {
-            self.connection.check_incarnation(row)?;
-            standings.push(match event.row {
-                None if row.try_get("is_stored")? => Standing::Held,
-                _ if row.try_get("is_applied")? => Standing::Applied,
-                _ if row.try_get("is_held")? => Standing::Held,
-                _ => Standing::Open,
-            });
-        }
-        Ok(standings)
+        self.connection.check_incarnation(&rows[0])?;
+        let standings: Vec<&str> = rows[0].try_get("standings")?;
+        Ok(column(&standings, |standing| match *standing {
+            "applied" => Standing::Applied,
+            "open" => Standing::Open,
+            _ => Standing::Held,
+        }))
     }
 
     async fn save(&mut self, save: Save) -> Result<Saved, Error> {
