@@ -242,6 +242,38 @@ def test_events_of_a_timed_out_batch_retry_singly(app: Application) -> None:
     assert app.dead_letters() == []
 
 
+def test_hanging_batch_leaves_slots_for_other_keys(app: Application) -> None:
+    """The retries hang too, as they do when the first request still locks their ids."""
+    ended = Event()
+
+    def answer(request: Request) -> int:
+        if names(request)[0].startswith("k"):
+            ended.wait()
+        return apply_all(app, request)
+
+    app.serve(answer)
+    app.callback(ended.set)
+    events = send(app, keys=BATCH)
+    start_receiver(app, concurrency=2, handler__timeout_ms="3000")
+    until("the batch to be stored", lambda: app.waiting("may_commit") == BATCH)
+
+    healthy = send(app, keys=1, per_key=10, prefix="healthy")
+    assert_applied_in_order(app, healthy)
+    assert app.waiting("failure is null") > BATCH / 2
+    ended.set()
+    assert_applied_in_order(app, events + healthy)
+
+
+def test_event_that_causes_502_is_isolated(app: Application) -> None:
+    events = send(app, keys=BATCH)
+    bad = events.pop()
+    app.serve(lambda request: 502 if bad in names(request) else apply_all(app, request))
+    start_receiver(app)
+
+    assert_applied_in_order(app, events)
+    assert sum(len(batch) > 1 and bad in batch for batch in batches(app)) <= 6
+
+
 def test_outage_splits_no_batch(app: Application) -> None:
     """The application refuses connections, and then answers 503 five times."""
     refusals = 5

@@ -33,8 +33,9 @@ impl BatchSize {
             Outcome::Success => {}
             outcome if events == 1 || outcome.failure() == Failure::Unavailable => {}
             Outcome::TooLarge => self.hold_at(events / 2, now),
+            Outcome::TimedOut => self.hold_at(1, now),
             // Postgres takes a second to detect a deadlock, and two events are enough for one.
-            outcome if outcome == Outcome::TimedOut || answer.took >= QUICK_LIMIT => self.hold_at(1, now),
+            Outcome::Failed | Outcome::Disconnected if answer.took >= QUICK_LIMIT => self.hold_at(1, now),
             _ if is_split || is_held => {}
             _ => self.current = self.current.div_ceil(2),
         }

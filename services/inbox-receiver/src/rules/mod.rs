@@ -125,10 +125,11 @@ struct Lane {
 }
 
 impl Lane {
-    /// An event that has failed, or that cannot be posted, goes alone.
+    /// An event that has failed or timed out, or that cannot be posted, goes alone.
     fn batch_limit(&self) -> Option<usize> {
-        let Run { history, events, .. } = &self.run;
-        if history.attempts > 0 || events[0].id.is_none() { Some(1) } else { self.split_size }
+        let Run { history, events, priority, .. } = &self.run;
+        let is_alone = history.attempts > 0 || *priority == Priority::TimedOut || events[0].id.is_none();
+        if is_alone { Some(1) } else { self.split_size }
     }
 }
 
@@ -346,18 +347,9 @@ impl Delivery {
                     return;
                 }
 
-                if answered.events > 1 {
-                    // A proxy's 502 can also mean that one of the events has crashed the handler.
-                    lane.split_size = match answered.answer.outcome {
-                        Outcome::Overloaded { .. } | Outcome::BadGateway if self.handler.is_down() => {
-                            lane.split_size
-                        }
-                        Outcome::Success | Outcome::TimedOut => Some(1),
-                        _ => Some(answered.events.div_ceil(2)),
-                    };
-                    lane.run.history.is_unproved |= is_success;
-                    self.ready[lane.run.priority as usize].push_back(id);
-                    return;
+                // A 2xx claims each event of a batch, so it counts as that event's first answer without proof.
+                if answered.events > 1 && !is_success {
+                    return self.retry_without_blame(id, &answered);
                 }
 
                 let verdict = lane.run.history.record(
@@ -368,6 +360,21 @@ impl Delivery {
                 self.follow(id, verdict, now);
             }
         }
+    }
+
+    /// Continues a lane whose first event was in a failed batch.
+    fn retry_without_blame(&mut self, id: LaneId, batch: &Answered) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        // The batch may still lock its ids, so their retries could block all ordinary slots.
+        if batch.answer.outcome == Outcome::TimedOut {
+            self.unstored.insert(id, Schedule::After { delay: Duration::ZERO, priority: Priority::TimedOut });
+            return;
+        }
+
+        // No batch is posted during an outage. A second refusal therefore suggests that one event is the cause.
+        let is_outage = batch.answer.outcome.failure() == Failure::Unavailable && lane.split_size.is_none();
+        lane.split_size = Some(if is_outage { batch.events } else { batch.events.div_ceil(2) });
+        self.ready[lane.run.priority as usize].push_back(id);
     }
 
     fn follow(&mut self, id: LaneId, verdict: Verdict, now: Instant) {
@@ -512,7 +519,11 @@ impl Delivery {
             for event in events {
                 let is_parked = matches!(schedule, Schedule::Parked { .. });
                 let holds_key = !is_parked || self.policy.dead_letters_hold_keys || history.may_commit;
-                self.tally.held += u64::from(event.row.is_none() && history.failure.is_none());
+                self.tally.held += u64::from(
+                    event.row.is_none()
+                        && history.failure.is_none()
+                        && schedule == Schedule::AfterPredecessors,
+                );
                 changes.waiting.push(Waiting { event, history: take(&mut history), schedule, holds_key });
                 schedule = Schedule::AfterPredecessors;
             }

@@ -38,7 +38,7 @@ async fn write(session: Session<'_>, waiting: &Waiting) -> Result<i64, Error> {
         Some(row) => row,
         None => WaitingRow { id: insert(session, event).await?, revision: 0 },
     };
-    if event.row.is_some() || history.failure.is_some() {
+    if event.row.is_some() || history.failure.is_some() || history.may_commit {
         record_failure(session, row, waiting).await?;
     }
     Ok(row.id)
