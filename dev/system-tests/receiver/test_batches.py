@@ -120,7 +120,7 @@ def test_batch_keeps_payloads_exact_and_in_their_place(app: Application) -> None
         b"",
     ]
     for number, payload in enumerate(valid + invalid):
-        headers: Any = [("event-id", str(number)), ("content-type", "application/json")]
+        headers: Any = [("event-id", str(number)), ("content-type", "Application/JSON")]
         app.producer.produce(app.name, payload, str(number), 0, headers=headers)
     events = deliver(app, len(valid + invalid))
 
@@ -140,7 +140,7 @@ def test_batch_keeps_keys_headers_and_each_trace(app: Application) -> None:
     shared += [("ce_type", awkward.encode()), ("ce_tenant", awkward.encode())]
     shared += [(f"ce_{name}", b"forged") for name in reserved]
     for key, trace in zip(keys, traces, strict=True):
-        headers: Any = [("event-id", trace), ("traceparent", f"00-{trace}-{trace[:16]}-01"), *shared]
+        headers: Any = [("event-id", trace), ("traceparent", f"00-{trace}-{trace[:16]}-01"), *shared, ("null", None)]
         app.producer.produce(app.name, b"{}", key, 0, headers=headers)
     events = deliver(app, 3)
 
@@ -150,6 +150,7 @@ def test_batch_keeps_keys_headers_and_each_trace(app: Application) -> None:
         assert event["traceparent"].startswith(f"00-{trace}-")
         assert [event[name] for name in ("type", "tenant", "tracestate")] == [awkward, awkward, "shop=1"]
 
+        assert event["kafkaheaders"].endswith("&null")
         pairs = parse_qsl(event["kafkaheaders"], encoding="latin-1")
         assert {(name, value.encode("latin-1")) for name, value in pairs} >= set(shared)
 

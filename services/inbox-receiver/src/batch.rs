@@ -19,6 +19,8 @@ use crate::{
 pub(crate) const CONTENT_TYPE: &str = "application/cloudevents-batch+json";
 /// An extension cannot be a list, so the Kafka headers have the form of a URL's query.
 const IN_QUERY: &AsciiSet = &IN_VALUE.add(b'&').add(b'=').add(b'+').add(b';');
+/// The room for the `traceparent` of a new trace.
+const TRACE_BYTES: usize = 100;
 
 /// It stays empty without `handler.batch`, and for an event without a valid id.
 #[derive(Default)]
@@ -54,17 +56,22 @@ impl Batch {
         }
         let is_first = self.body.is_empty();
         let Ok(mut envelope) = envelope(record, &settings.id_header) else { return is_first };
-        let span = spans::enabled().then(|| start_span(&settings.consumer, &mut envelope, &record.place()));
-        let Ok(element) = encode(record, &envelope) else { return is_first };
-        if !is_first && self.body.len() + element.len() >= settings.handler.batch_bytes.get() {
+        let Ok(mut element) = encode(record, &envelope) else { return is_first };
+        let bytes = self.body.len() + element.len() + TRACE_BYTES;
+        if !is_first && bytes >= settings.handler.batch_bytes.get() {
             return false;
+        }
+
+        // Only an event that is posted gets a span. The span replaces the event's trace context.
+        if spans::enabled() {
+            self.spans.push(start_span(&settings.consumer, &mut envelope, &record.place()));
+            element = encode(record, &envelope).unwrap_or(element);
         }
 
         self.body.pop();
         self.body.push(if is_first { b'[' } else { b',' });
         self.body.extend(element);
         self.body.push(b']');
-        self.spans.extend(span);
         true
     }
 }
@@ -81,12 +88,7 @@ fn encode(record: &Verbatim, envelope: &Envelope) -> serde_json::Result<Vec<u8>>
 
     let position = record.place().to_string();
     let key = percent_encode(&record.key, IN_VALUE).to_string();
-    let mut headers = String::new();
-    for (name, value) in record.header_pairs() {
-        headers.extend(percent_encode(name.as_bytes(), IN_QUERY).chain(["="]));
-        headers.extend(percent_encode(value, IN_QUERY).chain(["&"]));
-    }
-    headers.pop();
+    let headers = encode_headers(record);
 
     let mut extensions = other_attributes(record);
     extensions.remove("kafkakey");
@@ -96,10 +98,30 @@ fn encode(record: &Verbatim, envelope: &Envelope) -> serde_json::Result<Vec<u8>>
     for (name, value) in envelope.trace.iter() {
         extensions.insert(name, value);
     }
-    serde_json::to_vec(&Element { attributes, extensions, payload })
+
+    let mut element = Vec::with_capacity(record.bytes() + 1024);
+    serde_json::to_writer(&mut element, &Element { attributes, extensions, payload })?;
+    Ok(element)
+}
+
+/// A header with a null value has no `=`.
+fn encode_headers(record: &Verbatim) -> String {
+    let raw = record.raw();
+    let mut query = String::with_capacity(512);
+    for (name, value) in raw.header_names.into_iter().zip(raw.header_values) {
+        query.extend(percent_encode(name, IN_QUERY));
+        if let Some(value) = value {
+            query.push('=');
+            query.extend(percent_encode(value, IN_QUERY));
+        }
+        query.push('&');
+    }
+
+    query.pop();
+    query
 }
 
 fn is_json(content_type: &str) -> bool {
-    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     media_type.ends_with("/json") || media_type.ends_with("+json")
 }
