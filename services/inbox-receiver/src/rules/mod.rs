@@ -407,8 +407,9 @@ impl Delivery {
             true if is_probe || self.policy.concurrency == 1 => &[Requested, Ordinary, Retry, TimedOut],
             true => &[Requested, Retry, TimedOut, Ordinary],
         };
-        let request = order.iter().find_map(|&priority| self.take_ready(priority, is_probe, &mut add))?;
+        let request = order.iter().find_map(|&priority| self.take_ready(priority, now, &mut add))?;
 
+        self.batch_size.start_request(request.tickets.len());
         self.requests += 1;
         self.retries_in_flight += usize::from(request.is_retry);
         self.handler.start_request(now);
@@ -419,14 +420,15 @@ impl Delivery {
     fn take_ready(
         &mut self,
         priority: Priority,
-        is_probe: bool,
+        now: Instant,
         add: &mut impl FnMut(&Event) -> bool,
     ) -> Option<Request> {
         let queue = &mut self.ready[priority as usize];
         let index =
             queue.iter().position(|id| !self.busy_keys.contains(&self.lanes[id].run.events[0].key_hash))?;
         let limit = self.lanes[&queue[index]].batch_limit();
-        let size = if is_probe { 1 } else { self.batch_size.current.min(limit.unwrap_or(usize::MAX)) };
+        let is_probe = self.handler.is_down();
+        let size = if is_probe { 1 } else { self.batch_size.limit(now).min(limit.unwrap_or(usize::MAX)) };
 
         let mut tickets = Vec::new();
         while let Some(&id) = queue.get(index).filter(|_| tickets.len() < size) {
