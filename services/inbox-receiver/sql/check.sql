@@ -3,7 +3,7 @@
 select (:incarnation) as incarnation, case
     -- Looking for holds takes most of the time. The shortcut can pass many dead rows, so small checks do not try it.
     when cardinality($2) > 16
-         and not exists (select from inbox_waiting where consumer = $1)
+         and (select min(id) from inbox_waiting) is null
          and not exists (select from dead_letter_waits where consumer = $1)
     then array(
         select case when :is_applied then 'applied' else 'open' end
