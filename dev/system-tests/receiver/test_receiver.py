@@ -342,6 +342,13 @@ def test_wrong_handlers_fail_the_selftest(app: Application) -> None:
         assert failed == [check], failed
 
 
+def test_handler_that_applies_a_whole_batch_again_fails_the_selftest(app: Application) -> None:
+    right = "[events[event_id] for (event_id,) in accepted]"
+    wrong = (HANDLERS / "handle_batch.py").read_text().replace(right, "list(events.values()) if accepted else []")
+    failed = selftest(app, [sys.executable, "-c", wrong], takes_batches=True)
+    assert failed == ["a batch mixes applied and new events"]
+
+
 def test_writer_is_tested_in_pglite(app: Application) -> None:
     (HANDLERS / "node/outbox.sql").write_text(app.run("outbox-publisher migrate --sql"))
     result = subprocess.run(
