@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::{
     monitor::Sample,
     partitions::Partitions,
-    rules::{Changes, Delivery, Tally, retry::Failure},
+    rules::{Changes, Delivery, Tally, retry::UNPROVED},
     settings::Settings,
     store,
 };
@@ -105,12 +105,10 @@ impl Reporter {
 
     /// An operator may have to undo the effects of each of these requests.
     pub(crate) fn log_unproved(&self, changes: &Changes) {
-        for waiting in
-            changes.waiting.iter().filter(|waiting| waiting.history.failure == Some(Failure::NoProof))
-        {
+        for waiting in changes.waiting.iter().filter(|waiting| waiting.history.lacks_proof()) {
             let event = &waiting.event;
             let event_id = event.id.map(tracing::field::display);
-            tracing::warn!(place = %event.record.place(), event_id, key = event.key, "{}", waiting.history.error);
+            tracing::warn!(place = %event.record.place(), event_id, key = event.key, "{UNPROVED}");
             count_retry(&self.settings.consumer, NO_PROOF.label);
         }
     }

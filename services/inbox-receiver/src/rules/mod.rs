@@ -128,7 +128,10 @@ impl Lane {
     /// An event that has failed or timed out, or that cannot be posted, goes alone.
     fn batch_limit(&self) -> Option<usize> {
         let Run { history, events, priority, .. } = &self.run;
-        let is_alone = history.attempts > 0 || *priority == Priority::TimedOut || events[0].id.is_none();
+        let is_alone = history.attempts > 0
+            || history.is_unproved
+            || *priority == Priority::TimedOut
+            || events[0].id.is_none();
         if is_alone { Some(1) } else { self.split_size }
     }
 }
@@ -347,8 +350,7 @@ impl Delivery {
                     return;
                 }
 
-                // A 2xx claims each event of a batch, so it counts as that event's first answer without proof.
-                if answered.events > 1 && !is_success {
+                if answered.events > 1 {
                     return self.retry_without_blame(id, &answered);
                 }
 
@@ -366,7 +368,8 @@ impl Delivery {
     fn retry_without_blame(&mut self, id: LaneId, batch: &Answered) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         // The batch may still lock its ids, so their retries could block all ordinary slots.
-        if batch.answer.outcome == Outcome::TimedOut {
+        if matches!(batch.answer.outcome, Outcome::TimedOut | Outcome::Success) {
+            lane.run.history.is_unproved |= batch.answer.outcome == Outcome::Success;
             self.unstored.insert(id, Schedule::After { delay: Duration::ZERO, priority: Priority::TimedOut });
             return;
         }

@@ -11,6 +11,7 @@ const MIN_DELAY: Duration = Duration::from_secs(1);
 /// The delay of a failed probe does not grow, so that its key follows soon after the outage.
 const PROBE_DELAY: Duration = Duration::from_secs(5);
 pub(super) const MAX_OVERLOAD_DELAY: Duration = Duration::from_secs(30);
+pub(crate) const UNPROVED: &str = "the handler answered 2xx, but the id is not in the inbox";
 
 /// The result of a request.
 #[derive(Clone, Debug)]
@@ -129,6 +130,11 @@ pub(crate) struct Policy {
 }
 
 impl History {
+    /// Whether the latest answer was a 2xx. After a batch, that does not count as a failure yet.
+    pub(crate) fn lacks_proof(&self) -> bool {
+        self.is_unproved && matches!(self.failure, None | Some(Failure::NoProof))
+    }
+
     /// Counts an attempt after which the event is not in the inbox.
     pub(super) fn record(&mut self, answer: Answer, is_probe: bool, policy: &Policy) -> Verdict {
         let Answer { outcome, text, took } = answer;
@@ -146,7 +152,7 @@ impl History {
         match outcome {
             Outcome::Rejected | Outcome::TooLarge => Verdict::DeadLetter,
             Outcome::Success => {
-                self.error = "the handler answered 2xx, but the id is not in the inbox".to_owned();
+                self.error = UNPROVED.to_owned();
                 let is_second = std::mem::replace(&mut self.is_unproved, true);
                 if is_second {
                     Verdict::Store(Schedule::Parked { dead_letter: None })

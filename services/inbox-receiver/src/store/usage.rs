@@ -10,7 +10,7 @@ use messaging::internal::TopicPartition;
 use tokio_postgres::Error;
 
 use super::Save;
-use crate::{event::Partition, rules::retry::Failure, settings::Limits};
+use crate::{event::Partition, settings::Limits};
 
 /// A handler that never calls `inbox_accept` applies each event twice, so it must not run through the topic.
 const MAX_UNPROVED: u64 = 100;
@@ -18,7 +18,7 @@ const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 const COUNT: &str = "
     select topic, partition, count(*) as rows, sum(bytes) as bytes,
-           count(*) filter (where failure = 'no_proof') as unproved
+           count(*) filter (where coalesce(failure = 'no_proof', is_unproved)) as unproved
       from inbox_waiting where consumer = $1 group by topic, partition";
 
 /// Upper bounds. The rows are counted only once a bound reaches its limit.
@@ -51,7 +51,7 @@ impl Usage {
             let used = self.partitions.entry(name).or_default();
             used.rows += 1;
             used.bytes += record.bytes() as u64;
-            used.unproved += u64::from(waiting.history.failure == Some(Failure::NoProof));
+            used.unproved += u64::from(waiting.history.lacks_proof());
         }
 
         let is_due = self.next_count.is_none_or(|at| !was_full.is_empty() && at < Instant::now());
