@@ -24,7 +24,7 @@ impl Ends {
         let found = admin::topics(options, timeout).await?.get(topic).copied();
         let partitions = found.ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
         Ok(Self {
-            consumer: Arc::new(LongLived::new(options, options.client("brew-ends"))?),
+            consumer: Arc::new(LongLived::new(options, options.long_lived_client("brew-ends"))?),
             topic: topic.to_owned(),
             partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
             timeout,

@@ -107,7 +107,7 @@ impl Group {
     /// # Errors
     /// Returns an error if the client settings are invalid.
     pub fn new(options: &KafkaOptions, group: &str) -> Result<Self, Error> {
-        let mut config = options.client("brew-offsets");
+        let mut config = options.long_lived_client("brew-offsets");
         config
             .set("group.id", group)
             .set("enable.auto.commit", "false")

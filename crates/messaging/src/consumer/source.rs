@@ -80,7 +80,8 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(kafka: &KafkaOptions, options: &ConsumerOptions, name: &str) -> Result<Self, Error> {
-        let (mut login, mut config) = (Login::of(kafka), kafka.client(name));
+        let mut login = Login::of(kafka);
+        let mut config = kafka.long_lived_client(name);
         config
             .set("group.id", &options.group)
             // Store an offset only after its record is applied or dead-lettered, and let librdkafka commit the stored

@@ -12,3 +12,4 @@ mod partitioner;
 mod producer;
 mod reader;
 mod sasl;
+mod silent_connections;

@@ -1,0 +1,43 @@
+//! Tests clients whose connections a proxy loses without closing them.
+
+use std::time::Duration;
+
+use messaging::{ConsumeMode, Consumer, Group, Headers, Received, Record};
+use testkit::{Broker, Proxy, until};
+use tokio::{sync::watch, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::consumer::{ignore_dead_letter, options};
+
+/// With librdkafka's default, the first request would time out only after this.
+const LIMIT: Duration = Duration::from_secs(55);
+
+#[tokio::test]
+async fn consumer_and_group_replace_silent_connections() {
+    let proxy = Proxy::start().await;
+    let broker = Broker::behind(&proxy).await;
+    let kafka = broker.options();
+    let topics = [testkit::topic(&kafka, Some("tester")).await];
+    let group = Group::new(&kafka, "tester").unwrap();
+    let consumer = Consumer::new(&kafka, &options(&topics[0]), "tester", ConsumeMode::Forever).unwrap();
+
+    let last_offset = watch::Sender::new(-1);
+    let send_and_read = async |offset: i64| {
+        let record = Record { topic: &topics[0], key: b"k", payload: b"a", headers: Headers::default() };
+        testkit::send(&kafka, vec![record]).await;
+        until("the group's offsets", async || group.committed(&topics).await.ok()).await;
+        last_offset.subscribe().wait_for(|last| *last == offset).await.unwrap();
+    };
+    let stop = CancellationToken::new();
+    let test = async {
+        timeout(LIMIT, send_and_read(0)).await.expect("the first record to be read");
+        proxy.lose_connections();
+        timeout(LIMIT, send_and_read(1)).await.expect("the clients to reconnect");
+        stop.cancel();
+    };
+
+    let decode = |record: &Received| Ok::<_, String>(last_offset.send_replace(record.offset));
+    let apply = |_: Vec<_>| std::future::ready(Ok(Vec::new()));
+    let (consumed, ()) = tokio::join!(consumer.run(decode, apply, ignore_dead_letter, stop.clone()), test);
+    consumed.unwrap();
+}
