@@ -58,8 +58,8 @@ const FULL: Reason = Reason {
 };
 pub(crate) const OTHER_DATABASE: Reason = Reason {
     label: "other_database",
-    advice: "another member of this group stores its offsets in another database, so each gets only some events; \
-        stop that member, and follow KeysAreStuck in the runbook",
+    advice: "the group's offsets are ahead of this database: a member uses another database and gets some of the \
+        events, or cannot reach Kafka to rewind after a restore; follow KeysAreStuck in the runbook",
 };
 
 pub(crate) struct Reporter {
