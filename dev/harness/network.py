@@ -1,8 +1,9 @@
-"""Loopback ports, and a TCP proxy that can cut its connections."""
+"""Loopback ports, and a TCP proxy that can cut, delay or lose its connections."""
 
 import os
 import random
 import socket
+import time
 from contextlib import suppress
 from threading import Thread
 
@@ -31,8 +32,11 @@ class Proxy:
     def __init__(self, target_port: int) -> None:
         self.target_port = target_port
         self.port = free_port()
+        self.delay_seconds = 0.0
         self._is_cut = False
         self._clients: set[socket.socket] = set()
+        self._servers: set[socket.socket] = set()
+        self._silenced: list[socket.socket] = []
         self._listener = socket.create_server((HOST, self.port))
         Thread(target=self._accept, daemon=True).start()
 
@@ -45,6 +49,17 @@ class Proxy:
 
     def restore(self) -> None:
         self._is_cut = False
+
+    def silence(self) -> None:
+        """Stops forwarding on the open connections. Neither side gets an error, even if the other closes."""
+        for server in self._servers.copy():
+            self._servers.discard(server)
+            self._silenced.append(server)
+
+    def close_silenced(self) -> None:
+        """Closes only the server's side."""
+        _shut_down(*self._silenced)
+        self._silenced.clear()
 
     def is_idle(self) -> bool:
         return not self._clients
@@ -63,19 +78,33 @@ class Proxy:
         with client, suppress(OSError), socket.create_connection((HOST, self.target_port)) as server:
             # `cut` may have run before the client was registered.
             if not self._is_cut:
-                responses = Thread(target=_forward, args=(server, client), daemon=True)
+                self._servers.add(server)
+                responses = Thread(target=self._forward_responses, args=(server, client), daemon=True)
                 responses.start()
-                _forward(client, server)
+                self._forward_requests(client, server)
                 responses.join()
+                self._servers.discard(server)
         self._clients.remove(client)
 
+    def _forward_requests(self, client: socket.socket, server: socket.socket) -> None:
+        with suppress(OSError):
+            server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := client.recv(65_536):
+                if server in self._servers:
+                    server.sendall(data)
+        if server in self._servers:
+            _shut_down(client, server)
 
-def _forward(source: socket.socket, target: socket.socket) -> None:
-    with suppress(OSError):
-        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := source.recv(65_536):
-            target.sendall(data)
-    _shut_down(source, target)
+    def _forward_responses(self, server: socket.socket, client: socket.socket) -> None:
+        with suppress(OSError):
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := server.recv(65_536):
+                if self.delay_seconds:
+                    time.sleep(self.delay_seconds)
+                if server in self._servers:
+                    client.sendall(data)
+        if server in self._servers:
+            _shut_down(client, server)
 
 
 def _shut_down(*connections: socket.socket) -> None:

@@ -125,6 +125,14 @@ class PostgresCluster:
             "sslmode=verify-full sslrootcert=ca.crt'\n"
         )
         self.standby = self._start_server(data)
+        self._await_standby()
+
+    def restart_primary(self) -> None:
+        self.primary.process.start()
+        self.supervisor.wait_for("the primary to recover", lambda: self._accepts_connections(self.primary))
+        self._await_standby()
+
+    def _await_standby(self) -> None:
         synchronous = (
             "select count(*) from pg_stat_replication where sync_state = 'sync' and state = 'streaming'"
         )

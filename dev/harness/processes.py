@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from threading import current_thread, main_thread
 
 # A JVM can take minutes to start on a busy machine.
 TIMEOUT_SECONDS = 300
@@ -94,6 +95,7 @@ class Supervisor:
         self.logs = logs
         self.processes: list[Process] = []
         self.problems: list[str] = []
+        self._is_closed = False
 
     def start(self, name: str, command: Command, kill_signal: signal.Signals = signal.SIGKILL) -> Process:
         process = Process(command, self.logs / f"{name}.log", kill_signal)
@@ -129,8 +131,15 @@ class Supervisor:
         self.problems.append(problem)
 
     def restart_exited(self) -> None:
+        if current_thread() is not main_thread():
+            # A thread that went on could restart a process after `close`.
+            if self._is_closed:
+                sys.exit()
+            return
         for process in self.processes:
-            if process.should_run and (status := process.child.poll()) is not None:
+            # Another thread can stop the process, and start it again.
+            child = process.child
+            if (status := child.poll()) is not None and process.should_run and child is process.child:
                 process.should_run = False
                 self.report(f"{process.name} exited unasked with {status}")
                 if process.restarts_left == 0:
@@ -157,5 +166,6 @@ class Supervisor:
         self.poll(lambda: False, seconds)
 
     def close(self) -> None:
+        self._is_closed = True
         for process in reversed(self.processes):
             process.kill()
