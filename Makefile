@@ -321,11 +321,15 @@ test-kafka: $(VENV)/ready $(addsuffix /complete,$(KAFKA_VERSIONS)) ## Test every
 	@for jars in $(KAFKA_VERSIONS); do KAFKA_JARS=$$jars BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
 	    $(PYTEST) dev/system-tests/kafka --numprocesses=4 --logs=$(TARGET)/kafka-logs --cases='$(CASES)' || exit; done
 
-# Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
+# Options of both soaks: SOAK="--duration 60m --seed 20"
 SOAK ?=
-test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (dev/soak/README.md)
+test-soak: SOAK_PROGRAM := run
+test-soak: ## Run the shop under faults on replicated servers (dev/soak/README.md)
+test-random-soak: SOAK_PROGRAM := product
+test-random-soak: ## Run the whole product under overlapping faults and operations (needs Prometheus)
+test-soak test-random-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete
 	@$(BUILD_TESTED)
-	@$(HARNESS_PYTHON) dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
+	@PYTHONPATH=dev:dev/soak $(VENV)/python -m $(SOAK_PROGRAM) --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
 
 # ROTATION holds pytest's options, such as '-k tokens', or names of the form RotationTest.test_name.

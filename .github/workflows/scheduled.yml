@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         suite: [compat, console, consumers, debezium, failover, faults, fuzz, install, kafka, operations, orms, pooler,
-                postgres, privileges, receiver, rotation, soak, timers, writers]
+                postgres, privileges, random-soak, receiver, rotation, soak, timers, writers]
     runs-on: ubuntu-24.04
     env:
       BREW_POSTGRES: system
@@ -37,6 +37,8 @@ jobs:
         run: cargo install --locked cargo-semver-checks
       - if: matrix.suite == 'fuzz'
         run: cargo install --locked cargo-fuzz
+      - if: matrix.suite == 'random-soak'
+        run: sudo apt-get install --yes --no-install-recommends prometheus
       - run: make test-${{ matrix.suite }}
 
   kubernetes:

@@ -1,8 +1,6 @@
 """Runs the soak test. dev/soak/README.md describes it."""
 
-import resource
 import shutil
-import signal
 import sys
 import time
 from contextlib import closing
@@ -17,7 +15,8 @@ from harness.credentials import Credentials
 from harness.deployment import PROGRAMS, Shop, wait_for_recovery
 from harness.kafka_cluster import KafkaCluster
 from harness.postgres_cluster import PostgresCluster
-from harness.processes import Process, SoakError, Supervisor, log, start_logging
+from harness.processes import Process, SoakError, Supervisor, log
+from lifecycle import begin_run, end_run
 from options import Options, parse_options
 from report import History
 
@@ -27,21 +26,11 @@ RESTOCK_UNITS = 1_000_000
 SETTLE_SECONDS = 10
 # The load has to outlast the last fault. The harness then stops it.
 EXTRA_LOAD_SECONDS = 1800
-# The proxies need two file descriptors for each connection.
-MIN_OPEN_FILES = 4096
 
 
 def main() -> int:
     options = parse_options()
-    for stop_signal in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(stop_signal) != signal.SIG_IGN:
-            signal.signal(stop_signal, lambda number, _frame: sys.exit(128 + number))
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(max(soft, MIN_OPEN_FILES), hard), hard))
-    logs = options.logs / time.strftime("%Y%m%d-%H%M%S", time.gmtime())
-    logs.mkdir(parents=True)
-    start_logging(logs / "soak.log")
-    log(f"seed {options.seed}, logs in {logs}")
+    logs = begin_run(options.logs, options.seed)
 
     lines = [f"Seed {options.seed}, {options.rate} orders/s, seeded bug: {options.bug or 'none'}"]
     with TemporaryDirectory(prefix="brew-soak-") as folder, closing(Supervisor(logs)) as supervisor:
@@ -58,10 +47,7 @@ def main() -> int:
         except SoakError as error:
             supervisor.report(str(error))
 
-    lines += [f"FAILED: {problem}" for problem in supervisor.problems] or ["PASSED"]
-    (logs / "report.txt").write_text("\n".join(lines) + "\n")
-    print("", *lines, sep="\n")
-    return 1 if supervisor.problems else 0
+    return end_run(supervisor, lines)
 
 
 def deploy(supervisor: Supervisor, folder: Path, options: Options) -> Shop:

@@ -1,0 +1,1 @@
+"""The random soak of the whole product. ../README.md describes it."""
