@@ -185,8 +185,8 @@ impl KafkaOptions {
         self.with_overrides(config)
     }
 
-    /// The configuration of a client that stays connected and does not produce. It notices a silent connection only when
-    /// a request times out, and one connection after another. The default of a minute would add up to several.
+    /// The configuration of a client that stays connected and does not produce. It notices silent connections one after
+    /// another, each when a request times out. The default of a minute would add up to several.
     pub(crate) fn long_lived_client(&self, client_id: &str) -> ClientConfig {
         let mut config = self.client(client_id);
         config.set("socket.timeout.ms", "10000");
