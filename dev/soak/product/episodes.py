@@ -141,17 +141,24 @@ class Runner:
             start_thread(self.system.supervisor, step.kind, partial(self._run, action, step.start))
             for step, action in zip(steps, actions, strict=True)
         ]
+        self._watch_until_ended(threads)
+
+        def start_remedies() -> None:
+            # A slow remedy, such as `doctor`, must delay neither the others nor the judge's samples.
+            for number, action in enumerate(actions):
+                if not threads[number].is_alive():
+                    threads[number] = start_thread(self.system.supervisor, action.kind(), action.remedy)
+
+        self.judge.await_recovery(start_remedies)
+        self._watch_until_ended(threads)
+        self.judge.check_effects()
+
+    def _watch_until_ended(self, threads: list[Thread]) -> None:
         deadline = time.monotonic() + MAX_EPISODE_SECONDS
         while any(thread.is_alive() for thread in threads):
             if time.monotonic() > deadline:
                 raise SoakError(f"an action has not ended within {MAX_EPISODE_SECONDS} s")
             self.judge.watch()
-
-        def apply_remedies() -> None:
-            for action in actions:
-                action.remedy()
-
-        self.judge.await_recovery(apply_remedies)
 
     def _run(self, action: Action, start: int) -> None:
         time.sleep(start)

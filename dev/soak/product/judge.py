@@ -73,7 +73,7 @@ class Judge:
                 self._check_stall(service, key)
             offered = applied
 
-    def await_recovery(self, apply_remedies: Callable[[], None]) -> None:
+    def await_recovery(self, start_remedies: Callable[[], None]) -> None:
         """Waits under load until everything written so far is applied, and the system is healthy."""
         started = time.monotonic()
         remedied_at = started
@@ -91,12 +91,14 @@ class Judge:
                 break
             if time.monotonic() > remedied_at + REMEDY_SECONDS:
                 log(f"  waiting: {complaints[0]}")
-                apply_remedies()
+                start_remedies()
                 remedied_at = time.monotonic()
             unhealthy_at = time.monotonic()
 
         log(f"waited {unhealthy_at - started:.0f} s for the recovery")
         self._baseline = self._baseline or self.levels()
+
+    def check_effects(self) -> None:
         if wrong := self.ledger.first_wrong_event():
             self._fail(f"Safety: {wrong}")
 
