@@ -131,7 +131,9 @@ class DropSlot(Action):
     def run(self) -> None:
         drop = f"""select pg_terminate_backend(active_pid, 1000), pg_drop_replication_slot(slot_name)
                      from pg_replication_slots where database = '{self.target}'"""
-        self.system.sql(self.target, drop)
+        # A slot that is still being created disappears with its session.
+        with suppress(psycopg.errors.UndefinedObject):
+            self.system.sql(self.target, drop)
         self.note_lost_slot()
         self.wait()
 
