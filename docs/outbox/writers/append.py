@@ -6,10 +6,13 @@ import sys
 import psycopg
 from psycopg.types.json import Jsonb
 
+customer = sys.argv[1]
+rating = {"id": "r-1", "customer": customer, "stars": 5}
+
 # Leaving the block commits, an exception rolls back.
 with psycopg.connect(os.environ["DATABASE_URL"]) as connection:
     # Make your business change here, on the same connection. It is committed together with the event.
     connection.execute(
-        "select outbox_append(%s, %s, %s)",
-        (sys.argv[1], "brew.ratings.v1", Jsonb({"type": "coffee.rated", "stars": 5})),
+        "select outbox_append(%s, %s, %s, %s)",
+        (customer, "ratings", Jsonb(rating), "coffee.rated"),
     )

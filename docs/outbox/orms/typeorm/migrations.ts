@@ -15,7 +15,7 @@ export class Brew1700000000001 implements MigrationInterface {
 
 export class Rating1700000000002 implements MigrationInterface {
   async up(runner: QueryRunner): Promise<void> {
-    await runner.query(`create table rating ("orderId" text primary key, stars integer not null)`);
+    await runner.query("create table rating (id text primary key, customer text not null, stars integer not null)");
   }
 
   async down(runner: QueryRunner): Promise<void> {

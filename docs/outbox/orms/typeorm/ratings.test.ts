@@ -22,15 +22,15 @@ function events(): Promise<unknown[]> {
 }
 
 test("a rating appends an event", async () => {
-  await rate(database.manager, "order-42", 5);
+  await rate(database.manager, "r-1", "customer-7", 5);
   assert.deepEqual(await events(), [
-    { aggregate_id: "order-42", topic: "brew.ratings.v1", payload: { type: "coffee.rated", stars: 5 } },
+    { aggregate_id: "customer-7", topic: "ratings", payload: { id: "r-1", customer: "customer-7", stars: 5 } },
   ]);
 });
 
 test("a rollback discards the rating and the event", async () => {
   const failed = database.transaction(async (tx) => {
-    await rate(tx, "order-42", 5);
+    await rate(tx, "r-1", "customer-7", 5);
     throw new Error("declined");
   });
   await assert.rejects(failed, /declined/);
@@ -39,5 +39,5 @@ test("a rollback discards the rating and the event", async () => {
 });
 
 test("append requires a transaction", async () => {
-  await assert.rejects(append(database.manager, "order-42", "brew.ratings.v1", {}), /transaction/);
+  await assert.rejects(append(database.manager, "customer-7", "ratings", {}, "coffee.rated"), /transaction/);
 });

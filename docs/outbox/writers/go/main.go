@@ -16,11 +16,12 @@ func main() {
 		log.Fatal(err)
 	}
 	defer connection.Close(ctx)
-	event := map[string]any{"type": "coffee.rated", "stars": 5}
+	customer := os.Args[1]
+	rating := map[string]any{"id": "r-1", "customer": customer, "stars": 5}
 	// Commits if the function returns nil, else rolls back.
 	err = pgx.BeginFunc(ctx, connection, func(tx pgx.Tx) error {
 		// Make your business change here, in the same transaction. It is committed together with the event.
-		_, err := tx.Exec(ctx, "select outbox_append($1, $2, $3)", os.Args[1], "brew.ratings.v1", event)
+		_, err := tx.Exec(ctx, "select outbox_append($1, $2, $3, $4)", customer, "ratings", rating, "coffee.rated")
 		return err
 	})
 	if err != nil {

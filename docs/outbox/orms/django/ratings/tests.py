@@ -27,22 +27,22 @@ class OutboxMixin:
 
 class RatingTest(OutboxMixin, TestCase):
     def test_rating_appends_an_event(self):
-        rate("order-42", 5)
-        event = ("order-42", "brew.ratings.v1", {"type": "coffee.rated", "stars": 5})
+        rate("r-1", "customer-7", 5)
+        event = ("customer-7", "ratings", {"id": "r-1", "customer": "customer-7", "stars": 5})
         self.assertEqual(self.events(), [event])
 
 
 class CommitTest(OutboxMixin, TransactionTestCase):
     def test_commit_keeps_the_rating_and_the_event(self):
-        rate("order-42", 5)
+        rate("r-1", "customer-7", 5)
         self.assertEqual((Rating.objects.count(), len(self.events())), (1, 1))
 
     def test_rollback_discards_the_rating_and_the_event(self):
         with self.assertRaises(ValueError), transaction.atomic():
-            rate("order-42", 5)
+            rate("r-1", "customer-7", 5)
             raise ValueError
         self.assertEqual((Rating.objects.count(), self.events()), (0, []))
 
     def test_append_requires_a_transaction(self):
         with self.assertRaises(RuntimeError):
-            append("order-42", "brew.ratings.v1", {})
+            append("customer-7", "ratings", {}, "coffee.rated")

@@ -7,7 +7,8 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name="Rating",
             fields=[
-                ("order_id", models.TextField(primary_key=True, serialize=False)),
+                ("id", models.TextField(primary_key=True, serialize=False)),
+                ("customer", models.TextField()),
                 ("stars", models.IntegerField()),
             ],
         ),
