@@ -19,6 +19,7 @@ use tokio::{sync::Mutex, time::timeout};
 
 use crate::{
     batch::{self, Batch},
+    delivery_line,
     endpoint::Endpoint,
     event::{Event, envelope},
     partitions::Survey,
@@ -67,6 +68,9 @@ impl Clients {
         let answer =
             if batch.body.is_empty() { self.post_event(event).await } else { self.post_batch(batch).await };
         REQUESTS.record(answer.took.as_secs_f64(), &[KeyValue::new("group", consumer)]);
+        if self.settings.print_deliveries {
+            delivery_line::print(self.settings, &request, &answer);
+        }
 
         let events = request.tickets.len();
         if events > 1 && answer.outcome != Outcome::Success {

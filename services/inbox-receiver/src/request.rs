@@ -53,7 +53,7 @@ pub(crate) struct Attributes<'a> {
     id: Uuid,
     source: &'a str,
     #[serde(rename = "type")]
-    kind: &'a str,
+    pub(crate) kind: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     subject: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -38,6 +38,9 @@ pub(crate) struct Flags {
     /// Where a new consumer starts, such as 2026-03-01T12:00:00Z. By default, it reads all records.
     #[arg(long, global = true, value_name = "TIME")]
     start_from: Option<String>,
+    /// Print one line for each request to the handler, with its answer.
+    #[arg(long)]
+    print_deliveries: bool,
     /// A TOML file with settings.
     #[arg(long, global = true, env = "BREW_CONFIG")]
     config: Option<PathBuf>,
@@ -59,6 +62,8 @@ pub(crate) struct Settings {
     pub(crate) database: database::Options,
     pub(crate) kafka: KafkaOptions,
     pub(crate) inbox: inbox::Options,
+    #[serde(skip)]
+    pub(crate) print_deliveries: bool,
 }
 
 #[derive(Deserialize)]
@@ -107,7 +112,8 @@ impl Flags {
         ];
         let overrides = overrides.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let loaded = settings::load(DEFAULTS, file, std::env::vars().chain(overrides));
-        Ok(Box::leak(loaded.context("check DATABASE_URL, KAFKA_BROKERS and the settings")?))
+        let loaded: Settings = loaded.context("check DATABASE_URL, KAFKA_BROKERS and the settings")?;
+        Ok(Box::leak(Box::new(Settings { print_deliveries: self.print_deliveries, ..loaded })))
     }
 }
 
