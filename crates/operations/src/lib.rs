@@ -16,6 +16,7 @@ pub mod find;
 #[doc(hidden)]
 pub mod internal;
 pub mod list;
+mod outstanding;
 mod pool;
 pub mod shop;
 mod spool;

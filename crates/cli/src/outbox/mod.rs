@@ -10,6 +10,7 @@ mod republish;
 mod status;
 mod timers;
 mod verify;
+mod wait;
 
 use std::process::ExitCode;
 
@@ -75,6 +76,10 @@ pub(crate) enum Command {
     /// Exit codes: 0 if all is well, 1 if an event is missing or a compacted key ends on an old event, 2 if the check
     /// failed or no row could be checked.
     Verify(verify::Args),
+    /// Wait until every committed event has been applied, follow-ups included. Use this in tests.
+    ///
+    /// Exits with 1 and prints the cause if an event is stuck, or after --timeout. Timers that are not due are ignored.
+    Wait(wait::Args),
     /// List the events that are scheduled for later, earliest first.
     Timers(timers::List),
     /// Cancel a scheduled event, so that it is never published. Needs --why.
@@ -283,6 +288,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Explain { selector, outbox_id, json } => explain::run(&selector, outbox_id, json).await,
         Command::Republish(args) => republish::run(args).await,
         Command::Verify(args) => verify::run(args).await,
+        Command::Wait(args) => wait::run(args).await,
         Command::Timers(args) => timers::list(args).await,
         Command::CancelTimer(args) => timers::cancel(args).await,
         Command::Find(args) => find::run(args).await,

@@ -1,0 +1,313 @@
+//! Finds the committed events that have not been applied yet, for `brewctl outbox wait`.
+//!
+//! An event moves from an outbox to Kafka and to a consumer, which may write a follow-up to an outbox. A check must not
+//! miss an event that moves meanwhile, so its order matters:
+//!
+//! 1. Read the end offsets of the consumers' topics.
+//! 2. Check that each consumer has applied everything before them. Its follow-ups are then committed.
+//! 3. Check that no outbox has a due timer or an unpublished row. The follow-ups are then in Kafka.
+//! 4. Check that the end offsets have not changed.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use inbox::internal::{ConsumerStatus, Session};
+use messaging::{Group, KafkaOptions, Offsets, admin, internal::has_records};
+use outbox::internal::{connector, timers};
+
+use crate::{
+    Database, Pool, Result,
+    consumers::consumer_statuses,
+    dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
+    failures::{self, Failure},
+};
+
+const MAX_LISTED_FAILURES: usize = 10;
+const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
+const STORED_OFFSETS: &str = "
+    select topic, partition, max(next_offset) as next_offset from inbox_offsets
+     where consumer = $1 group by topic, partition";
+
+/// A reason why an event is not applied yet.
+pub struct Obstacle {
+    /// Names the event or the component, and the cause.
+    pub text: String,
+    /// Whether waiting cannot help.
+    pub needs_operator: bool,
+}
+
+impl Obstacle {
+    fn passing(text: String) -> Self {
+        Self { text, needs_operator: false }
+    }
+
+    fn lasting(text: String) -> Self {
+        Self { text, needs_operator: true }
+    }
+
+    fn of_failure(owner: &str, failure: &Failure, command: &str) -> Self {
+        let Failure { state, topic, aggregate_id, attempts, reason, .. } = failure;
+        Self {
+            text: format!(
+                "{owner}: an event of {aggregate_id} on {topic} is {state} after {attempts} attempt(s): {reason}; \
+                 see `brewctl {command}`"
+            ),
+            needs_operator: *state != "retrying",
+        }
+    }
+}
+
+struct Consumer<'a> {
+    database: &'a Database,
+    name: String,
+    /// `None` for a consumer that keeps its offsets only in Kafka.
+    status: Option<ConsumerStatus>,
+    topics: Vec<String>,
+}
+
+impl Consumer<'_> {
+    fn is_receiver(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.is_registered)
+    }
+}
+
+/// A period in which the consumers had nothing to apply.
+struct Idle {
+    ends: Offsets,
+    since: Instant,
+}
+
+/// Checks the outboxes and the inboxes of some databases repeatedly.
+pub struct Outstanding<'a> {
+    databases: &'a [Database],
+    kafka: &'a KafkaOptions,
+    pool: Pool,
+    /// Only reads end offsets, so it belongs to no real group.
+    reader: Group,
+    idle: Option<Idle>,
+}
+
+impl<'a> Outstanding<'a> {
+    /// Connects later.
+    pub fn new(databases: &'a [Database], kafka: &'a KafkaOptions) -> Result<Self> {
+        Ok(Self {
+            databases,
+            kafka,
+            pool: Pool::default(),
+            reader: Group::new(kafka, "brew-wait")?,
+            idle: None,
+        })
+    }
+
+    /// Returns no obstacle only if every event that was committed before the call is applied, with its follow-ups.
+    pub async fn check(&mut self) -> Result<Vec<Obstacle>> {
+        let consumers = self.find_consumers().await?;
+        let topics: BTreeSet<String> = consumers.iter().flat_map(|one| one.topics.clone()).collect();
+        let topics = Vec::from_iter(topics);
+        let ends = self.reader.ends(&topics).await?;
+
+        let mut obstacles = Vec::new();
+        for consumer in &consumers {
+            obstacles.extend(self.check_consumer(consumer, &ends).await?);
+        }
+        if consumers.is_empty() {
+            let text = "no consumer is registered; start one, or name its database with --inbox-url";
+            obstacles.push(Obstacle::passing(text.to_owned()));
+        }
+
+        let earlier = self.idle.take().filter(|idle| idle.ends == ends);
+        if obstacles.is_empty() {
+            self.idle = earlier.or_else(|| Some(Idle { ends: ends.clone(), since: Instant::now() }));
+        }
+        for database in self.databases {
+            obstacles.extend(self.check_outbox(database).await?);
+        }
+
+        if obstacles.is_empty() && self.reader.ends(&topics).await? != ends {
+            obstacles.push(Obstacle::passing("new events keep arriving".to_owned()));
+        }
+        if obstacles.is_empty() {
+            for consumer in &consumers {
+                obstacles.extend(self.check_dead_letters(consumer).await?);
+            }
+        }
+        Ok(obstacles)
+    }
+
+    async fn find_consumers(&mut self) -> Result<Vec<Consumer<'a>>> {
+        let mut consumers = Vec::new();
+        for database in self.databases {
+            let mut client = self.pool.take(database).await?;
+            let names = consumer_names(&mut client).await?.active;
+            self.pool.give_back(database, client);
+            let mut statuses = consumer_statuses(&mut self.pool, database).await?;
+
+            for name in names {
+                let status = statuses.remove(&name);
+                let topics = status.as_ref().map(|status| status.topics.clone()).unwrap_or_default();
+                let mut consumer = Consumer { database, name, status, topics };
+                if !consumer.is_receiver() {
+                    self.add_unregistered_topics(&mut consumer).await?;
+                }
+                consumers.push(consumer);
+            }
+        }
+        Ok(consumers)
+    }
+
+    /// Only a receiver registers its topics. Another consumer's dead letter topics and committed offsets reveal them.
+    async fn add_unregistered_topics(&self, consumer: &mut Consumer<'_>) -> Result<()> {
+        let all = Vec::from_iter(admin::topics(self.kafka, KAFKA_TIMEOUT).await?.into_keys());
+        let has_dead_letters =
+            |topic: &&String| all.contains(&events::topic::dead_letter(topic, &consumer.name));
+
+        consumer.topics.extend(all.iter().filter(has_dead_letters).cloned());
+        consumer.topics.extend(consumed_topics(self.kafka, &consumer.name, &all).await?);
+        consumer.topics.sort();
+        consumer.topics.dedup();
+        Ok(())
+    }
+
+    async fn check_consumer(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<Obstacle>> {
+        let Consumer { database, name, .. } = consumer;
+        let mut obstacles = Vec::new();
+        let if_unused = format!("if it is no longer used, run `brewctl inbox retire --of {name}`");
+        if consumer.topics.is_empty() {
+            obstacles.push(Obstacle::passing(format!("{name}: its group has no offsets; {if_unused}")));
+        }
+
+        for topic in self.unfinished_topics(consumer, ends).await? {
+            obstacles.push(Obstacle::passing(format!(
+                "{name}: has not finished reading {topic}; check that the consumer and its handler run, or {if_unused}"
+            )));
+        }
+
+        // The status is read again, because an offset also passes an event that is stored to wait.
+        let Some(status) = consumer_statuses(&mut self.pool, database).await?.remove(name) else {
+            return Ok(obstacles);
+        };
+        if status.is_paused && (!obstacles.is_empty() || status.waiting() > 0) {
+            obstacles = vec![Obstacle::lasting(format!("{name}: is paused; run `brewctl inbox resume`"))];
+        }
+        for gap in &status.gaps {
+            obstacles
+                .push(Obstacle::lasting(format!("{name}: gap in {gap}; see `brewctl inbox accept-gap`")));
+        }
+        if status.waiting() > 0 {
+            let failed =
+                failures::waiting_failures(&mut self.pool, database, name, MAX_LISTED_FAILURES).await?;
+            obstacles
+                .extend(failed.iter().map(|failure| Obstacle::of_failure(name, failure, "inbox status")));
+            obstacles.push(Obstacle::passing(format!("{name}: {} waiting event(s)", status.waiting())));
+        }
+        Ok(obstacles)
+    }
+
+    async fn unfinished_topics(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<String>> {
+        let offsets = match consumer.status {
+            Some(_) => self.stored_offsets(consumer).await?,
+            None => Group::new(self.kafka, &consumer.name)?.committed(&consumer.topics).await?.offsets,
+        };
+
+        let mut unfinished = Vec::new();
+        for topic in &consumer.topics {
+            // An offset beyond the end belongs to an earlier topic of that name.
+            let differs = ends
+                .iter()
+                .any(|(name, partition, end)| name == topic && offsets.get(name, partition) != end);
+            // Only a receiver passes the transaction markers at a partition's end.
+            if differs && (consumer.is_receiver() || has_records(self.kafka, topic, &offsets, ends).await?) {
+                unfinished.push(topic.clone());
+            }
+        }
+        Ok(unfinished)
+    }
+
+    async fn stored_offsets(&mut self, consumer: &Consumer<'_>) -> Result<Offsets> {
+        let client = self.pool.take(consumer.database).await?;
+        let rows = Session::new(&client, &consumer.name).query(STORED_OFFSETS, &[]).await?;
+        self.pool.give_back(consumer.database, client);
+
+        rows.iter()
+            .map(|row| Ok((row.try_get("topic")?, row.try_get("partition")?, row.try_get("next_offset")?)))
+            .collect()
+    }
+
+    async fn check_outbox(&mut self, database: &Database) -> Result<Vec<Obstacle>> {
+        let name = format!("outbox {}", database.name);
+        let mut obstacles = Vec::new();
+        let mut client = self.pool.take(database).await?;
+        if outbox::is_inbox_only(&client).await? {
+            self.pool.give_back(database, client);
+            return Ok(obstacles);
+        }
+
+        // Timers and a connector's stream come first, because their events can move into the table.
+        if timers::outlook(&client).await?.lateness.is_some() {
+            obstacles.push(Obstacle::passing(format!("{name}: a timer is due; see `brewctl outbox timers`")));
+        }
+        let idle_seconds = self.idle.as_ref().map(|idle| idle.since.elapsed().as_secs_f64());
+        if let Some(stream) = connector::status(&client).await? {
+            if let Some(problem) = &stream.problem {
+                obstacles.push(Obstacle::lasting(format!("{name}: the stream has stopped: {problem}")));
+            } else if idle_seconds.is_none_or(|idle| stream.lag_seconds >= idle) {
+                obstacles.push(Obstacle::passing(format!(
+                    "{name}: the stream is {:.0} s behind",
+                    stream.lag_seconds
+                )));
+            }
+        }
+        for bridge in outbox::bridge::bridges(&client).await? {
+            let broken = |problem| format!("{name}: the bridge of {} is broken: {problem}", bridge.table);
+            obstacles.extend(bridge.problem.as_ref().map(broken).map(Obstacle::lasting));
+        }
+
+        let gauges = outbox::gauges(&mut client).await?;
+        self.pool.give_back(database, client);
+        let unpublished = gauges.pending + gauges.parked;
+        if unpublished > 0 {
+            let failed = failures::of_outbox(&mut self.pool, database, MAX_LISTED_FAILURES).await?;
+            obstacles
+                .extend(failed.iter().map(|failure| Obstacle::of_failure(&name, failure, "outbox parked")));
+            obstacles.push(match gauges.paused {
+                true => Obstacle::lasting(format!("{name}: is paused; run `brewctl outbox resume`")),
+                false => Obstacle::passing(format!(
+                    "{name}: {unpublished} unpublished row(s); see `outbox-publisher doctor`"
+                )),
+            });
+        }
+        Ok(obstacles)
+    }
+
+    /// A receiver's dead letters are waiting events too, unless version 1.2.0 wrote them.
+    async fn check_dead_letters(&self, consumer: &Consumer<'_>) -> Result<Vec<Obstacle>> {
+        let has_held_keys =
+            consumer.status.as_ref().is_some_and(|status| status.keys_behind_dead_letters > 0);
+        let mut obstacles = Vec::new();
+        if consumer.is_receiver() && !has_held_keys {
+            return Ok(obstacles);
+        }
+
+        let existing = crate::dead_letters::topics(self.kafka).await?;
+        for topic in &consumer.topics {
+            let subscription = Subscription {
+                database: consumer.database.clone(),
+                topic: topic.clone(),
+                consumer: consumer.name.clone(),
+            };
+            if !existing.contains(&subscription.dead_letter_topic()) {
+                continue;
+            }
+
+            let mut queue = Queue::open(&subscription, self.kafka).await?;
+            let mut listed = queue.select(|_| true);
+            listed.truncate(MAX_LISTED_FAILURES);
+            queue.letters = queue.load(&listed).await?;
+            let describe = |failure| Obstacle::of_failure(&consumer.name, &failure, "dlq list");
+            obstacles.extend(failures::of_queue(&queue).map(describe));
+        }
+        Ok(obstacles)
+    }
+}
