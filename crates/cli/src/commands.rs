@@ -18,6 +18,13 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Run Postgres, Kafka and Brew around your application, for development.
+    ///
+    /// Uses DATABASE_URL and KAFKA_BROKERS if they are set, and otherwise starts local servers whose data stays in the
+    /// folder .brew or in Docker. Installs the outbox and the inbox, creates the topics, and runs the publisher, the
+    /// receivers and the console until Ctrl-C.
+    #[cfg(feature = "lab")]
+    Dev(lab::dev::Args),
     /// Inspect and manage outboxes.
     #[command(subcommand)]
     Outbox(outbox::Command),
@@ -60,8 +67,8 @@ enum Command {
 }
 
 /// The help lists these commands first, and all others under the demo's heading.
-const OUTBOX_COMMANDS: [&str; 9] =
-    ["outbox", "console", "inbox", "dlq", "audit", "topics", "end-offsets", "wait", "completions"];
+const OUTBOX_COMMANDS: [&str; 10] =
+    ["dev", "outbox", "console", "inbox", "dlq", "audit", "topics", "end-offsets", "wait", "completions"];
 
 /// Parses the process's arguments. The help needs a template, because clap has only one heading for subcommands.
 pub(crate) fn parse() -> Args {
@@ -86,6 +93,8 @@ pub(crate) fn parse() -> Args {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
+        #[cfg(feature = "lab")]
+        Command::Dev(args) => lab::dev::run(args).await,
         Command::Order(args) => shop::order::run(args).await,
         Command::Stock(args) => shop::stock::run(args).await,
         Command::Outbox(command) => outbox::run(command).await,

@@ -1,11 +1,13 @@
 //! The `brewctl` commands that start the shop, put load on it, inject faults into it and benchmark it. They include
-//! `local`, `load`, `storm`, `bench`, the demos and the steps of the lab tutorial.
+//! `local`, `load`, `storm`, `bench`, the demos and the steps of the lab tutorial. `dev` runs the user's application.
 //!
 //! Each public module defines one command's arguments and its `run` function. Only `brewctl` uses this crate.
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]
 
 pub mod bench;
 pub mod demo;
+#[doc(hidden)]
+pub mod dev;
 pub mod dual_write;
 pub mod load;
 pub mod local;

@@ -13,7 +13,11 @@ use tokio::process::{Child, Command};
 /// Returns the command that runs the service `name`, with its admin endpoint on a free port.
 pub(crate) fn service_command(name: &str) -> anyhow::Result<Command> {
     let program = std::env::current_exe()?.with_file_name(name);
-    ensure!(program.exists(), "{} is not built; run `make build`", program.display());
+    ensure!(
+        program.exists(),
+        "{} is missing; install Brew's programs in one folder, or run `make build`",
+        program.display()
+    );
     let mut command = Command::new(program);
     command.stdin(Stdio::null()).kill_on_drop(true).env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
     if std::env::var_os("RUST_LOG").is_none() {

@@ -1,15 +1,22 @@
-//! Runs servers in Docker, from the project's compose file.
+//! Runs servers in Docker, from the current folder's Compose file or from the one that is built in.
 
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use uuid::Uuid;
 
 use crate::output::note;
 
 use super::{
     Profile, State,
-    process::{free_port, runs},
+    process::{port_or_free, runs},
 };
+
+/// The Compose file that users copy. Only its servers are started from here.
+const BUNDLED_FILE: &str = include_str!("../../../../docs/quickstart/compose.yaml");
+/// These files are in the folder of a profile that uses [`BUNDLED_FILE`].
+const FILE: &str = "compose.yaml";
+const PROJECT_FILE: &str = "compose-project";
 
 /// Checks that Docker Compose is available and that the current directory has a compose file. The error says what is
 /// missing.
@@ -17,6 +24,10 @@ pub(crate) async fn usable() -> Result<(), String> {
     if !Path::new("docker-compose.yml").exists() {
         return Err("there is no docker-compose.yml in this folder".to_owned());
     }
+    has_docker().await
+}
+
+pub(super) async fn has_docker() -> Result<(), String> {
     if !runs("docker", &["info"]).await {
         return Err("Docker is not available".to_owned());
     }
@@ -26,21 +37,36 @@ pub(crate) async fn usable() -> Result<(), String> {
     Ok(())
 }
 
+/// Makes the profile independent of the current folder, whose Compose file may be the user's. The project gets a random
+/// name, so that two folders never share their volumes.
+pub(super) fn use_bundled_file(profile: &Profile) -> anyhow::Result<()> {
+    let folder = profile.folder();
+    std::fs::create_dir_all(&folder)?;
+    std::fs::write(folder.join(FILE), BUNDLED_FILE)?;
+
+    if !folder.join(PROJECT_FILE).exists() {
+        let project = format!("brew-{}-{:.8}", profile.profile, Uuid::new_v4().to_string());
+        std::fs::write(folder.join(PROJECT_FILE), project)?;
+    }
+    Ok(())
+}
+
 /// Starts one service, waits until it is healthy, and returns its host ports.
 ///
 /// Each entry of `ports` pairs a container port with the name of an environment variable. The compose file reads the
 /// host port from that variable. If Docker already publishes the container port, the host port stays the same.
-/// Otherwise, a free host port is chosen.
+/// Otherwise, `preferred_port` or a free host port is chosen.
 pub(crate) async fn up<const N: usize>(
     profile: &Profile,
     service: &str,
     ports: [(&str, &str); N],
+    preferred_port: Option<u16>,
 ) -> anyhow::Result<[u16; N]> {
     let mut host_ports = [0; N];
     for (port, (container_port, _)) in host_ports.iter_mut().zip(ports) {
         *port = match published(profile, service, container_port).await {
             Some(port) => port,
-            None => free_port()?,
+            None => port_or_free(preferred_port)?,
         };
     }
     let variables = ports.iter().zip(host_ports).map(|((_, variable), port)| (*variable, port.to_string()));
@@ -84,8 +110,13 @@ async fn published(profile: &Profile, service: &str, container_port: &str) -> Op
 
 fn docker(profile: &Profile, arguments: &[&str]) -> tokio::process::Command {
     let mut command = tokio::process::Command::new("docker");
-    let project = format!("brew-{}", profile.profile);
-    command.args(["compose", "--project-name", &project]).args(arguments);
+    command.args(["compose", "--project-name"]);
+    match std::fs::read_to_string(profile.folder().join(PROJECT_FILE)) {
+        Ok(project) => command.arg(project).arg("--file").arg(profile.folder().join(FILE)),
+        Err(_) => command.arg(format!("brew-{}", profile.profile)),
+    };
+    command.args(arguments);
+
     if profile.fast {
         // Turn off Postgres' durability and raise the memory limits. The tests create hundreds of databases and topics,
         // which do not fit in the compose file's default limits.

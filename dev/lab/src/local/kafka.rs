@@ -17,7 +17,7 @@ use crate::output::note;
 
 use super::{
     Profile, broker, compose, jars, kafka_options,
-    process::{Process, free_port},
+    process::{Process, free_port, port_or_free},
     state::{Kafka, KafkaKind},
 };
 
@@ -54,9 +54,9 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
     let mut reasons = Vec::new();
     for kind in KINDS.iter().filter(|kind| requested.as_deref().is_none_or(|wanted| wanted == **kind)) {
         let attempt = match (*kind, docker) {
-            ("compose", Ok(())) => in_docker(profile).await,
+            ("compose", Ok(())) => in_docker(profile, None).await,
             ("compose", Err(why)) => Err(anyhow::anyhow!("{why}")),
-            ("jars", _) => from_jars(profile).await,
+            ("jars", _) => from_jars(profile, None).await,
             _ => embedded(profile).await,
         };
         match attempt {
@@ -106,14 +106,14 @@ pub(crate) async fn clear(kafka: &Kafka) -> anyhow::Result<()> {
     }
 }
 
-async fn in_docker(profile: &Profile) -> anyhow::Result<Kafka> {
+pub(super) async fn in_docker(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Kafka> {
     note("kafka: docker compose up ...");
-    let [port] = compose::up(profile, "kafka", [("9094", "BREW_KAFKA_PORT")]).await?;
+    let [port] = compose::up(profile, "kafka", [("9094", "BREW_KAFKA_PORT")], preferred_port).await?;
     let brokers = format!("127.0.0.1:{port}");
     Ok(Kafka { brokers, what: "Apache Kafka in Docker".to_owned(), how: KafkaKind::Compose })
 }
 
-async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
+pub(super) async fn from_jars(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Kafka> {
     let jars = jars::get().await?;
     let folder = profile.folder();
     std::fs::create_dir_all(&folder)?;
@@ -121,7 +121,7 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
     let properties = folder.join(PROPERTIES);
     let (previous, controller) = match previous_ports(&properties) {
         Some(ports) => ports,
-        None => (free_port()?, free_port()?),
+        None => (port_or_free(preferred_port)?, free_port()?),
     };
     let port = match std::env::var("BREW_KAFKA_PORT") {
         Ok(port) => port.parse().with_context(|| format!("BREW_KAFKA_PORT must be a port, not `{port}`"))?,

@@ -9,6 +9,7 @@ mod compose;
 mod jaeger;
 mod jars;
 mod kafka;
+pub(crate) mod own;
 mod postgres;
 mod process;
 mod state;
@@ -25,8 +26,7 @@ use crate::{
 };
 
 pub use cli_common::profile::{Profile, kafka_options};
-use process::Process;
-pub(crate) use process::{free_port, runs};
+pub(crate) use process::{Process, free_port, runs};
 pub use state::State;
 
 const REPORTED_LOG_LINES: usize = 15;

@@ -23,7 +23,7 @@ use crate::output::note;
 
 use super::{
     Profile, compose,
-    process::{Process, free_port},
+    process::{Process, port_or_free},
     state::{Postgres, PostgresKind, State},
 };
 
@@ -43,7 +43,7 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
     let why_not = match (requested.as_deref(), docker) {
         (Some("system"), _) => "BREW_POSTGRES=system".to_owned(),
         (None, Err(why)) => why.clone(),
-        (None | Some("compose"), Ok(())) => match in_docker(profile).await {
+        (None | Some("compose"), Ok(())) => match in_docker(profile, None).await {
             Ok(postgres) => return Ok(postgres),
             Err(error) if requested.is_none() => {
                 note("postgres: trying the system's binaries");
@@ -54,7 +54,7 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
         (Some("compose"), Err(why)) => bail!("BREW_POSTGRES=compose, but {why}"),
         (Some(other), _) => bail!("BREW_POSTGRES must be `compose` or `system`, not `{other}`"),
     };
-    from_system(profile, &why_not).await
+    from_system(profile, &why_not, None).await
 }
 
 pub(crate) async fn stop(profile: &Profile, postgres: &Postgres) -> anyhow::Result<()> {
@@ -101,14 +101,18 @@ pub(crate) fn delete(postgres: &Postgres) -> anyhow::Result<()> {
     }
 }
 
-async fn in_docker(profile: &Profile) -> anyhow::Result<Postgres> {
+pub(super) async fn in_docker(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Postgres> {
     note("postgres: docker compose up ...");
-    let [port] = compose::up(profile, "postgres", [("5432", "BREW_POSTGRES_PORT")]).await?;
+    let [port] = compose::up(profile, "postgres", [("5432", "BREW_POSTGRES_PORT")], preferred_port).await?;
     let url = format!("postgres://{USER}:{USER}@127.0.0.1:{port}/postgres");
     Ok(Postgres { url, what: "PostgreSQL in Docker".to_owned(), how: PostgresKind::Compose })
 }
 
-async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<Postgres> {
+pub(super) async fn from_system(
+    profile: &Profile,
+    why_not_docker: &str,
+    preferred_port: Option<u16>,
+) -> anyhow::Result<Postgres> {
     let bin = find_binaries().with_context(|| {
         format!(
             "no PostgreSQL on this machine ({why_not_docker}): install its server package, or start Docker"
@@ -120,7 +124,7 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
         note(format_args!("postgres: initdb in {} ...", data.display()));
         init_cluster(&bin, &data, user.as_ref())?;
     }
-    let port = free_port()?;
+    let port = port_or_free(preferred_port)?;
     let url = format!("postgres://{USER}:{USER}@127.0.0.1:{port}/postgres");
     let mut command = as_user(&bin.join("postgres"), user.as_ref());
     command.arg("-D").arg(&data).args(["-p", &port.to_string()]).args(["-c", "listen_addresses=127.0.0.1"]);

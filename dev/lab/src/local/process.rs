@@ -48,8 +48,8 @@ impl Process {
         start_time(self.pid) == Some(self.began)
     }
 
-    /// Calls `probe` until it succeeds. Fails after 60 s, or if the process exits. The error message includes `server`
-    /// and the path of `log`.
+    /// Calls `probe` until it succeeds. Fails if the process exits, or stops it and fails after 60 s. The error message
+    /// includes `server` and the path of `log`.
     pub(crate) async fn wait_until_ready<T>(
         &self,
         server: &str,
@@ -59,6 +59,7 @@ impl Process {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
         while let Err(error) = probe().await {
             if !self.alive() || tokio::time::Instant::now() > deadline {
+                self.stop(Signal::SIGINT).await?;
                 return Err(error.context(format!("{server} did not start, see {}", log.display())));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -119,9 +120,18 @@ fn start_time_from_ps(pid: i32) -> Option<u64> {
 /// The port stays bound, without listening, until this process exits. `SO_REUSEADDR` lets the server bind the port
 /// anyway, but the kernel does not assign the port to a socket that asks for any free port.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
+    reserve_port(0)
+}
+
+/// Like [`free_port`], but takes `preferred` unless a server listens on it.
+pub(super) fn port_or_free(preferred: Option<u16>) -> anyhow::Result<u16> {
+    preferred.and_then(|port| reserve_port(port).ok()).map_or_else(free_port, Ok)
+}
+
+fn reserve_port(wanted: u16) -> anyhow::Result<u16> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
-    socket.bind(([127, 0, 0, 1], 0).into()).context("failed to find a free port")?;
+    socket.bind(([127, 0, 0, 1], wanted).into()).context("failed to find a free port")?;
     let port = socket.local_addr()?.port();
     // Leak the socket to keep the port reserved. Do this only on Linux, because on other systems the open socket would
     // prevent the server from binding the port.

@@ -1,0 +1,183 @@
+//! `brewctl dev`, which runs Brew around the user's own application (docs/outbox/develop.md).
+
+mod children;
+mod handler;
+mod programs;
+mod servers;
+mod workspace;
+
+use std::{ffi::OsString, process::ExitCode, time::Duration};
+
+use anyhow::{Context, ensure};
+use messaging::admin;
+use operations::{
+    Database, Pool,
+    internal::consumer_statuses,
+    topics::{PARTITIONS, TopicNames},
+};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use crate::{
+    interrupt::Interrupt,
+    local::{self, free_port, kafka_options},
+    output::note,
+};
+use children::Children;
+use handler::Handler;
+use programs::Programs;
+use servers::{Addresses, Given};
+use workspace::Workspace;
+
+/// The name of the local database, of a new outbox, and of the default consumer.
+const APPLICATION: &str = "app";
+const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(clap::Args)]
+#[command(
+    after_help = "Example: brewctl dev --topic ratings --handler http://127.0.0.1:8000/events -- python3 app.py"
+)]
+pub struct Args {
+    /// A topic that the application writes or reads. Can be repeated.
+    #[arg(long, required_unless_present = "reset", value_parser = handler::name)]
+    topic: Vec<String>,
+    /// Post the events to this URL. By default, the consumer is `app` and gets every topic. Can be repeated.
+    #[arg(long, requires = "topic", value_name = "[CONSUMER[:TOPIC,...]=]URL")]
+    handler: Vec<String>,
+    /// Post up to N events per request, as inbox-receiver --batch does.
+    #[arg(long, requires = "handler", value_name = "N")]
+    batch: Option<usize>,
+    /// First delete the data of the servers that this command has started. Without --topic, do only that.
+    #[arg(long)]
+    reset: bool,
+    /// Use a server that is not on this machine without asking.
+    #[arg(long)]
+    yes: bool,
+    /// The application, after `--`. Brew stops when it exits, with the same exit code.
+    #[arg(last = true, requires = "topic")]
+    command: Vec<OsString>,
+}
+
+pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let handlers = Handler::parse_all(&args.handler, &args.topic)?;
+    let workspace = Workspace::open()?;
+    let given = Given::from_environment(&workspace)?;
+    if !args.topic.is_empty() && !args.yes {
+        given.confirm_remote().await?;
+    }
+
+    let stop = CancellationToken::new();
+    let _signals = cancel_on_signal(stop.clone())?;
+    let mut children = Children::replacing_leftovers(&workspace).await?;
+    if args.reset {
+        servers::reset(&workspace, &given).await?;
+    }
+    if args.topic.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    // A server's start is never cancelled, because the server could then be running without a record of it.
+    let result = match servers::start(&workspace, &given, &stop).await {
+        Ok(addresses) => {
+            let serving = serve(&args, &handlers, &addresses, &workspace, &mut children);
+            stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::SUCCESS))
+        }
+        Err(error) => Err(error),
+    };
+
+    note("stopping ...");
+    children.stop().await;
+    let stopped = local::own::stop(&workspace.profile).await;
+    result.and_then(|code| stopped.map(|()| code))
+}
+
+/// SIGHUP counts too, because the children are in their own process groups and would outlive a closed terminal.
+fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<AbortOnDropHandle<()>> {
+    let interrupt = Interrupt::listen()?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    Ok(AbortOnDropHandle::new(tokio::spawn(async move {
+        tokio::select! {
+            () = interrupt.wait() => {}
+            _ = hangup.recv() => {}
+        }
+        stop.cancel();
+    })))
+}
+
+async fn serve(
+    args: &Args,
+    handlers: &[Handler],
+    addresses: &Addresses,
+    workspace: &Workspace,
+    children: &mut Children,
+) -> anyhow::Result<ExitCode> {
+    let consumer = handlers.first().map_or(APPLICATION, |handler| &handler.consumer);
+    let token = workspace.save_variables(addresses, consumer)?;
+    let programs = Programs { addresses, token: &token };
+    programs.migrate().await?;
+    create_missing_topics(&addresses.brokers.value, &args.topic).await?;
+
+    let console_port = free_port()?;
+    children.start("outbox-publisher", programs.publisher()?)?;
+    children.start("the console", programs.console(console_port)?)?;
+    for handler in handlers {
+        children.start("inbox-receiver", programs.receiver(handler, args.batch)?)?;
+    }
+    let registered = timeout(START_TIMEOUT, await_registration(&addresses.database.value, handlers));
+    tokio::select! {
+        registered = registered => registered.context("a receiver did not start; RUST_LOG=info shows why")??,
+        exit = children.first_exit() => return exit,
+    }
+
+    handlers.iter().for_each(|handler| note(format_args!("{:<9} {handler}", "consumer")));
+    note(format_args!("{:<9} http://127.0.0.1:{console_port}", "console"));
+    note(format_args!("ready. In another terminal, run `. {}` first.", workspace.variables_file.display()));
+    if let Some(application) = programs.application(&args.command, consumer) {
+        children.start_application(application)?;
+    }
+    children.first_exit().await
+}
+
+/// An existing topic keeps its number of partitions. Each receiver creates its own dead letter topics.
+async fn create_missing_topics(brokers: &str, topics: &[String]) -> anyhow::Result<()> {
+    let kafka = kafka_options(brokers)?;
+    let existing = admin::topics(&kafka, KAFKA_TIMEOUT).await.context("cannot connect to Kafka")?;
+    let mut missing: Vec<&str> = topics.iter().map(String::as_str).collect();
+    missing.retain(|topic| !existing.contains_key(*topic));
+    missing.sort_unstable();
+    missing.dedup();
+
+    if !missing.is_empty() {
+        let names = TopicNames { events: &missing, consumers: &[], outboxes: &[] };
+        operations::topics::create(&kafka, &names, PARTITIONS, None).await?;
+    }
+    Ok(())
+}
+
+/// `brewctl outbox wait` knows only the registered consumers, and the application may call it at once.
+async fn await_registration(url: &str, handlers: &[Handler]) -> anyhow::Result<()> {
+    let database = Database::at(url)?;
+    let mut pool = Pool::default();
+    loop {
+        let statuses = consumer_statuses(&mut pool, &database).await?;
+        let is_registered = |handler: &Handler| {
+            statuses.get(&handler.consumer).is_some_and(|status| {
+                status.is_registered && handler.topics.iter().all(|topic| status.topics.contains(topic))
+            })
+        };
+        if handlers.iter().all(is_registered) {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn ensure_not_stopped(stop: &CancellationToken) -> anyhow::Result<()> {
+    ensure!(!stop.is_cancelled(), "interrupted");
+    Ok(())
+}

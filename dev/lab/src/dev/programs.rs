@@ -1,0 +1,130 @@
+//! Builds the commands of Brew's programs and of the user's application.
+
+use std::{ffi::OsString, process::Stdio};
+
+use anyhow::{Context, ensure};
+use tokio::process::Command;
+
+use super::{APPLICATION, handler::Handler, servers::Addresses, workspace::TOKEN};
+use crate::{output::note, service_process::service_command};
+
+/// The warnings that a developer must act on. A failed delivery already has its own line.
+const LOG_FILTER: &str = "error,relay=warn,inbox_receiver::report=warn,inbox_receiver::serve=warn";
+const MAX_RETRY_DELAY_MS: &str = "2000";
+/// A handler that waits at a breakpoint must not delay Ctrl-C for long.
+const DRAIN_GRACE_MS: &str = "3000";
+/// The URL parameters that only Brew understands.
+const BREW_PARAMETERS: [&str; 3] = ["schema=", "password_file=", "password_command="];
+
+pub(super) struct Programs<'a> {
+    pub(super) addresses: &'a Addresses,
+    pub(super) token: &'a str,
+}
+
+impl Programs<'_> {
+    pub(super) async fn migrate(&self) -> anyhow::Result<()> {
+        let mut command = self.publisher()?;
+        let output = command.args(["migrate", "--inbox", "--name", APPLICATION]).output().await;
+        let output = output.context("failed to start outbox-publisher")?;
+
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "cannot install the outbox and the inbox: {}", error.trim());
+        String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .filter(|line| line.contains("warning"))
+            .for_each(note);
+        Ok(())
+    }
+
+    pub(super) fn publisher(&self) -> anyhow::Result<Command> {
+        Ok(self.configure(service_command("outbox-publisher")?, &["BREW__RELAY__"]))
+    }
+
+    pub(super) fn receiver(&self, handler: &Handler, batch: Option<usize>) -> anyhow::Result<Command> {
+        let mut command = self.configure(service_command("inbox-receiver")?, &["BREW__HANDLER__"]);
+        command.args(["--print-deliveries", &format!("--consumer={}", handler.consumer)]);
+        command.args(handler.topics.iter().map(|topic| format!("--topic={topic}")));
+        command.args(batch.map(|size| format!("--batch={size}")));
+
+        command.env("BREW__HANDLER__URL", handler.url.as_str());
+        command.env(TOKEN, self.token);
+        command.env("BREW__HANDLER__MAX_RETRY_DELAY_MS", MAX_RETRY_DELAY_MS);
+        command.env("BREW__DRAIN_GRACE_MS", DRAIN_GRACE_MS);
+        Ok(command)
+    }
+
+    pub(super) fn console(&self, port: u16) -> anyhow::Result<Command> {
+        let mut command = self.configure(Command::new(std::env::current_exe()?), &[]);
+        command.args(["console", "--development", &format!("--listen=127.0.0.1:{port}")]);
+        command.env("BREW_OUTBOX_URL", &self.addresses.database.value).stderr(Stdio::null());
+        Ok(command)
+    }
+
+    /// Removes Brew's variables, because one could name a server that the user has not confirmed. Kafka's login, and
+    /// the variables that start with one of `kept`, stay.
+    fn configure(&self, mut command: Command, kept: &[&str]) -> Command {
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        for name in names.filter(|name| name.starts_with("BREW_") && name != "BREW_STATE") {
+            let is_kept =
+                kept.iter().chain(&["BREW__KAFKA__CLIENT__"]).any(|prefix| name.starts_with(prefix));
+            if !is_kept || name.starts_with(TOKEN) {
+                command.env_remove(name);
+            }
+        }
+
+        command.env("DATABASE_URL", &self.addresses.database.value);
+        command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
+        command.env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
+        if std::env::var_os("RUST_LOG").is_none() {
+            command.env("RUST_LOG", LOG_FILTER);
+        }
+        command
+    }
+
+    pub(super) fn application(&self, words: &[OsString], consumer: &str) -> Option<Command> {
+        let (program, arguments) = words.split_first()?;
+        let url = &self.addresses.database.value;
+        let mut command = Command::new(program);
+        command.args(arguments);
+
+        command.env("DATABASE_URL", plain_url(url));
+        // The application's tests call `brewctl outbox wait`, which needs the schema.
+        command.env("BREW_OUTBOX_URL", url);
+        command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
+        command.env("CONSUMER_NAME", consumer);
+        command.env(TOKEN, self.token);
+        Some(command)
+    }
+}
+
+fn plain_url(url: &str) -> String {
+    let keep_plain = |list: &str, separator| {
+        let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
+        list.split(separator).filter(is_plain).collect::<Vec<_>>().join(separator)
+    };
+    match url.rsplit_once('?') {
+        _ if !url.contains("://") => keep_plain(url, " "),
+        Some((base, query)) => format!("{base}?{}", keep_plain(query, "&")).trim_end_matches('?').to_owned(),
+        None => url.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_url_lacks_only_brews_parameters() {
+        for (url, plain) in [
+            ("postgres://h/app", "postgres://h/app"),
+            ("postgres://h/app?schema=brew", "postgres://h/app"),
+            (
+                "postgres://h/app?schema=brew&sslmode=require&password_file=/p",
+                "postgres://h/app?sslmode=require",
+            ),
+            ("host=h schema=brew dbname=app", "host=h dbname=app"),
+        ] {
+            assert_eq!(plain_url(url), plain);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Chooses between the user's servers and the ones that `brewctl dev` starts.
+
+use std::{io::IsTerminal, net::IpAddr};
+
+use anyhow::{Context, anyhow, ensure};
+use database::ConnectionString;
+use reqwest::Url;
+use tokio_util::sync::CancellationToken;
+
+use super::{APPLICATION, ensure_not_stopped, workspace::Workspace};
+use crate::{
+    local::{self, own},
+    output::note,
+};
+
+/// The servers that the user's variables name.
+pub(super) struct Given {
+    database: Option<String>,
+    brokers: Option<String>,
+    /// The hosts of those servers that are on other machines.
+    remote_hosts: Vec<String>,
+}
+
+pub(super) struct Addresses {
+    pub(super) database: Address,
+    pub(super) brokers: Address,
+}
+
+pub(super) struct Address {
+    pub(super) value: String,
+    is_own: bool,
+}
+
+impl Address {
+    pub(super) fn if_own(&self) -> Option<&str> {
+        self.is_own.then_some(&self.value)
+    }
+
+    fn own(server: &str, value: String, description: &str) -> Self {
+        let without_login = value.rsplit('@').next().unwrap_or_default();
+        note(format_args!("{server:<9} {without_login:<20} {description}"));
+        Self { value, is_own: true }
+    }
+
+    fn given(server: &str, variable: &str, value: &str) -> Self {
+        note(format_args!("{server:<9} given by {variable}"));
+        Self { value: value.to_owned(), is_own: false }
+    }
+}
+
+impl Given {
+    pub(super) fn from_environment(workspace: &Workspace) -> anyhow::Result<Self> {
+        let database = workspace.given("DATABASE_URL");
+        let brokers = workspace.given("KAFKA_BROKERS").map(|list| messaging::parse_brokers(&list));
+        let brokers = brokers.transpose().map_err(|why| anyhow!("KAFKA_BROKERS: {why}"))?;
+
+        let remote_hosts = remote_hosts(database.as_deref(), brokers.as_deref())?;
+        Ok(Self { database, brokers, remote_hosts })
+    }
+
+    /// Asks on every start, because a receiver would also take events from the consumer's real replicas.
+    pub(super) async fn confirm_remote(&self) -> anyhow::Result<()> {
+        if self.remote_hosts.is_empty() {
+            return Ok(());
+        }
+
+        note(format_args!(
+            "DATABASE_URL or KAFKA_BROKERS names a server that is not local: {}\n\
+             `brewctl dev` would install its tables or topics there, and publish and consume events.",
+            self.remote_hosts.join(", ")
+        ));
+        ensure!(std::io::stdin().is_terminal(), "unset the variable for a local server, or pass --yes");
+        note("Continue? [y/N]");
+        let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?.transpose()?;
+
+        let answer = answer.unwrap_or_default().trim().to_lowercase();
+        ensure!(answer == "y" || answer == "yes", "nothing was changed");
+        Ok(())
+    }
+}
+
+fn remote_hosts(database: Option<&str>, brokers: Option<&str>) -> anyhow::Result<Vec<String>> {
+    let database: Option<ConnectionString> = database.map(str::parse).transpose().context("DATABASE_URL")?;
+    let lists = database.iter().flat_map(|url| [url.get("host"), url.get("hostaddr")]).flatten();
+    let database_hosts = lists.flat_map(|list| list.split(','));
+    let brokers = brokers.iter().flat_map(|list| list.split(','));
+    let broker_hosts = brokers.map(|broker| broker.rsplit_once(':').map_or(broker, |(host, _)| host));
+
+    Ok(database_hosts.chain(broker_hosts).filter(|host| !is_local(host)).map(str::to_owned).collect())
+}
+
+fn is_local(host: &str) -> bool {
+    let is_socket = host.starts_with('/');
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    is_socket || host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Starts the servers that are not given. Each gets its last port again if that is free.
+pub(super) async fn start(
+    workspace: &Workspace,
+    given: &Given,
+    stop: &CancellationToken,
+) -> anyhow::Result<Addresses> {
+    let has_docker = (given.database.is_none() || given.brokers.is_none()) && own::has_docker().await;
+
+    ensure_not_stopped(stop)?;
+    let database = match &given.database {
+        Some(url) => Address::given("postgres", "DATABASE_URL", url),
+        None => {
+            let port = workspace.previous("DATABASE_URL").and_then(|url| Url::parse(url).ok()?.port());
+            let server = own::start_postgres(&workspace.profile, has_docker, port).await?;
+            Address::own("postgres", create_database(&server.address).await?, &server.description)
+        }
+    };
+
+    ensure_not_stopped(stop)?;
+    let brokers = match &given.brokers {
+        Some(brokers) => Address::given("kafka", "KAFKA_BROKERS", brokers),
+        None => {
+            let port =
+                workspace.previous("KAFKA_BROKERS").and_then(|list| list.rsplit(':').next()?.parse().ok());
+            let server = own::start_kafka(&workspace.profile, has_docker, port).await?;
+            Address::own("kafka", server.address, &server.description)
+        }
+    };
+    Ok(Addresses { database, brokers })
+}
+
+/// Returns the database's URL with the scheme `postgresql`, because SQLAlchemy refuses `postgres`.
+async fn create_database(server: &str) -> anyhow::Result<String> {
+    let client = operations::connect(server).await?;
+    if client.query("select from pg_database where datname = $1", &[&APPLICATION]).await?.is_empty() {
+        client.batch_execute(&format!("create database {APPLICATION}")).await?;
+    }
+    Ok(operations::database_url(server, APPLICATION)?.replacen("postgres:", "postgresql:", 1))
+}
+
+pub(super) async fn reset(workspace: &Workspace, given: &Given) -> anyhow::Result<()> {
+    local::discard(&workspace.profile).await?;
+    note("deleted the data of the servers that `brewctl dev` has started in this folder");
+
+    match (given.database.is_some(), given.brokers.is_some()) {
+        (true, true) => note("DATABASE_URL and KAFKA_BROKERS keep their data"),
+        (true, false) => {
+            note("DATABASE_URL keeps its data, so its consumers will report a gap for the new topics")
+        }
+        (false, true) => {
+            note("KAFKA_BROKERS keeps its data, so the handlers will get the topics' events again")
+        }
+        (false, false) => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_and_sockets_are_local() {
+        for url in ["postgres://localhost/app", "postgres://[::1]:1/app", "host=/run/postgresql dbname=app"] {
+            assert_eq!(remote_hosts(Some(url), Some("127.0.0.1:1,[::1]:2")).unwrap(), [""; 0], "{url}");
+        }
+        for (url, host) in [
+            ("postgres://localhost,db.invalid/app", "db.invalid"),
+            ("postgres://localhost/app?hostaddr=192.0.2.1", "192.0.2.1"),
+            ("postgres://localhost/app?host=db.invalid", "db.invalid"),
+            ("postgres://localhost.invalid/app", "localhost.invalid"),
+        ] {
+            assert_eq!(remote_hosts(Some(url), None).unwrap(), [host], "{url}");
+        }
+        assert_eq!(remote_hosts(None, Some("localhost:1,kafka.invalid:2")).unwrap(), ["kafka.invalid"]);
+    }
+}

@@ -1,0 +1,93 @@
+//! Starts the servers of `brewctl dev`.
+//!
+//! These servers hold the user's data, so a profile keeps the way in which it first started each. It never falls back
+//! to another way or to the embedded broker. Its state file never names an external server.
+
+use anyhow::{Context, bail};
+
+use super::{
+    Process, Profile, State, compose, kafka, postgres,
+    state::{KafkaKind, PostgresKind},
+};
+
+pub(crate) struct Server {
+    /// For Postgres, the URL of the maintenance database.
+    pub(crate) address: String,
+    pub(crate) description: String,
+}
+
+pub(crate) async fn has_docker() -> bool {
+    compose::has_docker().await.is_ok()
+}
+
+pub(crate) async fn start_postgres(
+    profile: &Profile,
+    has_docker: bool,
+    port: Option<u16>,
+) -> anyhow::Result<Server> {
+    let mut state = State::load(profile)?.unwrap_or_default();
+    if !state.postgres_process().is_some_and(Process::alive) {
+        let was_in_docker = state.postgres.as_ref().map(|last| matches!(last.how, PostgresKind::Compose));
+        state.postgres = Some(match uses_docker(was_in_docker, has_docker, "BREW_POSTGRES", "system")? {
+            true => {
+                compose::use_bundled_file(profile)?;
+                let started = postgres::in_docker(profile, port).await;
+                started.context("set BREW_POSTGRES=system to start Postgres without Docker")?
+            }
+            false => postgres::from_system(profile, "without Docker", port).await?,
+        });
+        state.save(profile)?;
+    }
+
+    let postgres = state.postgres.context("Postgres is not running")?;
+    Ok(Server { address: postgres.url, description: postgres.what })
+}
+
+pub(crate) async fn start_kafka(
+    profile: &Profile,
+    has_docker: bool,
+    port: Option<u16>,
+) -> anyhow::Result<Server> {
+    let mut state = State::load(profile)?.unwrap_or_default();
+    if !state.kafka_process().is_some_and(Process::alive) {
+        let was_in_docker = state.kafka.as_ref().map(|last| matches!(last.how, KafkaKind::Compose));
+        state.kafka = Some(match uses_docker(was_in_docker, has_docker, "BREW_KAFKA", "jars")? {
+            true => {
+                compose::use_bundled_file(profile)?;
+                kafka::in_docker(profile, port)
+                    .await
+                    .context("set BREW_KAFKA=jars to start Kafka without Docker")?
+            }
+            false => {
+                kafka::from_jars(profile, port).await.context("Kafka needs Docker, or Java 17 and Maven")?
+            }
+        });
+        state.save(profile)?;
+    }
+
+    let kafka = state.kafka.context("Kafka is not running")?;
+    Ok(Server { address: kafka.brokers, description: kafka.what })
+}
+
+/// `variable` can select `compose` or `other_way` for a server's first start.
+fn uses_docker(
+    was_in_docker: Option<bool>,
+    has_docker: bool,
+    variable: &str,
+    other_way: &str,
+) -> anyhow::Result<bool> {
+    match (was_in_docker, std::env::var(variable).ok().as_deref()) {
+        (Some(true), _) if !has_docker => bail!("this folder's data is in Docker, which is not available"),
+        (Some(last), _) => Ok(last),
+        (None, None) => Ok(has_docker),
+        (None, Some("compose")) if has_docker => Ok(true),
+        (None, Some("compose")) => bail!("{variable}=compose, but Docker is not available"),
+        (None, Some(way)) if way == other_way => Ok(false),
+        (None, Some(way)) => bail!("{variable} must be `compose` or `{other_way}`, not `{way}`"),
+    }
+}
+
+/// Keeps the data.
+pub(crate) async fn stop(profile: &Profile) -> anyhow::Result<()> {
+    super::stop(profile, &State::load(profile)?.unwrap_or_default()).await
+}
