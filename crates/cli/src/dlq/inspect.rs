@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use cli_common::output::{field, line, note, printable, table};
-use comfy_table::ContentArrangement;
+use comfy_table::{ColumnConstraint, ContentArrangement};
 use events::{Place, header};
 use messaging::{DeadLetter, read_from};
 use operations::{
@@ -16,6 +16,41 @@ use serde_json::json;
 use crate::target::Target;
 
 use super::QueueSelector;
+
+const COLUMNS: [&str; 9] = [
+    "dead letter topic",
+    "position",
+    "consumer",
+    "key",
+    "outbox-id",
+    "type",
+    "reason",
+    "failed at",
+    "origin",
+];
+const SHARED: [&str; 2] = ["dead letter topic", "consumer"];
+
+#[derive(clap::Args)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    target: Target,
+    /// The dead letter topic.
+    topic: String,
+    /// The position in that topic (partition:offset), as shown by `list`.
+    at: String,
+    /// Select only this consumer, for example inventory-service.
+    #[arg(long)]
+    of: Option<String>,
+    /// Accepted as by `list`. This command reads only Kafka.
+    #[arg(long)]
+    url: Option<String>,
+    /// Accepted as by `list`.
+    #[arg(long, requires = "config", conflicts_with = "url")]
+    source: Option<String>,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+}
 
 pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result<ExitCode> {
     let mut queues = selector.open().await?;
@@ -56,17 +91,7 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
 fn show_table(queue: &Queue, letters: &[DeadLetter]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_header([
-        "dead letter topic",
-        "position",
-        "consumer",
-        "key",
-        "outbox-id",
-        "type",
-        "reason",
-        "failed at",
-        "origin",
-    ]);
+    table.set_header(COLUMNS);
     for letter in letters {
         let cells = [
             queue.topic.clone(),
@@ -80,6 +105,16 @@ fn show_table(queue: &Queue, letters: &[DeadLetter]) {
             position(&letter.origin),
         ];
         table.add_row(cells.map(|cell| printable(&cell)));
+    }
+
+    // In a terminal, the columns that every row repeats would leave no room for the reason.
+    if table.is_tty() {
+        line(printable(&format!("{}, of the consumer {}:", queue.topic, queue.consumer)));
+        for (_, column) in
+            COLUMNS.iter().zip(table.column_iter_mut()).filter(|(name, _)| SHARED.contains(name))
+        {
+            column.set_constraint(ColumnConstraint::Hidden);
+        }
     }
     line(table);
 }
@@ -103,8 +138,10 @@ fn as_json(queue: &Queue, letter: &DeadLetter) -> serde_json::Value {
     })
 }
 
-pub(super) async fn show(target: &Target, topic: &str, at: &str, json: bool) -> anyhow::Result<ExitCode> {
-    let is_shop = events::topic::ALL.iter().any(|shop| topic.starts_with(shop));
+pub(super) async fn show(args: Show) -> anyhow::Result<ExitCode> {
+    let Show { target, topic, at, of, url, source, json } = &args;
+    let is_shop =
+        url.is_none() && source.is_none() && events::topic::ALL.iter().any(|shop| topic.starts_with(shop));
     let Place { partition, offset, .. } = format!("{topic}/{}", at.replace(':', "/"))
         .parse()
         .ok()
@@ -114,9 +151,15 @@ pub(super) async fn show(target: &Target, topic: &str, at: &str, json: bool) -> 
     let found = found.with_context(|| format!("no record at position {at} (partition:offset) in {topic}"))?;
     let letter =
         DeadLetter::read(found).with_context(|| format!("{topic} {at} is not a Brew dead letter"))?;
+    ensure!(
+        of.as_ref().is_none_or(|name| *name == letter.consumer),
+        "this dead letter belongs to {}; check --of",
+        printable(&letter.consumer)
+    );
+
     let headers: Vec<(&str, String)> =
         letter.original_headers().iter().map(|(name, value)| (name.as_str(), text(value))).collect();
-    if json {
+    if *json {
         let shown = json!({
             "topic": topic, "at": at, "consumer": letter.consumer, "why": letter.reason, "when": letter.at,
             "from": letter.origin.to_string(), "first_place": letter.first_place.to_string(),

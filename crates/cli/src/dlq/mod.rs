@@ -27,17 +27,7 @@ pub(crate) enum Command {
         json: bool,
     },
     /// Show a dead letter's reason, headers and payload.
-    Show {
-        #[command(flatten)]
-        target: Target,
-        /// The dead letter topic.
-        topic: String,
-        /// The position in that topic (partition:offset), as shown by `list`.
-        at: String,
-        /// Print JSON, for scripts.
-        #[arg(long)]
-        json: bool,
-    },
+    Show(inspect::Show),
     /// Send dead letters back to their original topics, in order.
     ///
     /// Consumers skip any event that they have already applied.
@@ -138,7 +128,7 @@ impl QueueSelector {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { selector, json } => inspect::list(&selector, json).await,
-        Command::Show { target, topic, at, json } => inspect::show(&target, &topic, &at, json).await,
+        Command::Show(args) => inspect::show(args).await,
         Command::Redrive { decision, force } => decide::redrive(decision, force).await,
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,
