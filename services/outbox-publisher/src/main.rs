@@ -24,6 +24,10 @@ async fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     let mut all = loaded?;
+    anyhow::ensure!(
+        !args.dry_run || all.has_connector(),
+        "--dry-run needs a connector: pass --debezium, or set sources.NAME.debezium; to check an outbox, run `doctor`"
+    );
     let settings = &mut all.base;
     settings.relay.batch_size = args.batch_size.unwrap_or(settings.relay.batch_size);
     let telemetry = telemetry::init("outbox-publisher")?;

@@ -99,6 +99,15 @@ pub struct AllSettings {
     pub(crate) connectors: BTreeMap<String, connector::Source>,
 }
 
+impl AllSettings {
+    /// Whether any source is in connector mode.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_connector(&self) -> bool {
+        !self.connectors.is_empty()
+    }
+}
+
 impl From<Settings> for AllSettings {
     fn from(base: Settings) -> Self {
         let topic_partitions =

@@ -17,10 +17,6 @@ use crate::{Error, doctor::problems_of, migrate::schema, output::print_line, set
 /// Returns an error if Brew could not take over, would park a table's rows, or would change the form of the records.
 pub async fn dry_run(all: &AllSettings) -> Result<(), Error> {
     all.base.validate()?;
-    if all.connectors.is_empty() {
-        let problem = "--dry-run needs --debezium, or sources.NAME.debezium";
-        return Err(relay::Error::Options(vec![problem.into()]).into());
-    }
     for (name, source) in &all.connectors {
         let failed = |error| Error::Cdc(name.clone(), error);
         let mut inspected = inspect_source(all, name).await.map_err(failed)?;

@@ -17,8 +17,8 @@ pub(super) fn parse(content: &[u8]) -> Result<BTreeMap<String, String>, String> 
         body = body.split_once("\n\n").unwrap_or_default().1.trim_start();
     }
     let has_line = |start: &str| body.lines().any(|line| line.trim_start().starts_with(start));
-    let options = if body.starts_with('{') {
-        from_json(&serde_json::from_str(body).map_err(|error| format!("invalid JSON: {error}"))?)?
+    let options = if body.starts_with('{') || is_json_after_comments(body) {
+        from_json(&serde_json::from_str(body).map_err(|error| describe_json_error(body, &error))?)?
     } else if body.starts_with("#!") || has_line("curl ") {
         return Err(other_form("a shell script"));
     } else if body.starts_with('[') {
@@ -42,6 +42,25 @@ pub(super) fn parse(content: &[u8]) -> Result<BTreeMap<String, String>, String> 
         return Err(other_form("not a connector's JSON, properties or KafkaConnector YAML"));
     }
     Ok(options.into_iter().map(|(name, value)| (name, value.trim().to_owned())).collect())
+}
+
+fn is_comment(text: &str) -> bool {
+    ["//", "/*", "#"].iter().any(|start| text.trim_start().starts_with(start))
+}
+
+fn is_json_after_comments(body: &str) -> bool {
+    let first = body.lines().map(str::trim).find(|line| !line.is_empty() && !is_comment(line));
+    body.starts_with("/*") || first.is_some_and(|line| line.starts_with('{'))
+}
+
+fn describe_json_error(body: &str, error: &serde_json::Error) -> String {
+    let line = body.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+    match line.get(error.column().saturating_sub(1)..) {
+        Some(rest) if is_comment(rest) => {
+            format!("line {} has a comment, which JSON does not allow; remove it", error.line())
+        }
+        _ => format!("invalid JSON: {error}"),
+    }
 }
 
 fn other_form(what: &str) -> String {
@@ -143,6 +162,21 @@ mod tests {
                 error.contains(form) && error.ends_with(HOW_TO_SAVE) && !error.contains("hunter2"),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn comment_in_json_is_named_with_its_line() {
+        for (content, line) in [
+            (format!("// ours\n{JSON}"), 1),
+            (format!("# ours\n\n{JSON}"), 1),
+            (format!("/*\n ours\n*/ {JSON}"), 1),
+            ("{\n  // ours\n}".to_owned(), 2),
+            ("{\n\"name\": \"é\", /* hunter2 */\n}".to_owned(), 2),
+            (format!("{JSON}\n// ours"), 2),
+        ] {
+            let expected = format!("line {line} has a comment, which JSON does not allow; remove it");
+            assert_eq!(parse(content.as_bytes()), Err(expected), "{content}");
         }
     }
 

@@ -91,6 +91,18 @@ pub(crate) struct Connector {
     pub(crate) objections: Vec<String>,
 }
 
+/// Java's properties keep the quotes around a value, so these options are the likely cause of a refusal.
+fn quoted_options(options: &BTreeMap<String, String>) -> Vec<&str> {
+    let is_read = |name: &str| is_listed(APPLIED, name) || name.starts_with("transforms.");
+    let is_quoted =
+        |value: &str| ['"', '\''].iter().any(|&quote| value.starts_with(quote) && value.ends_with(quote));
+    options
+        .iter()
+        .filter(|(name, value)| is_read(name) && is_quoted(value))
+        .map(|(name, _)| name.as_str())
+        .collect()
+}
+
 /// Leaves out the options, which contain a password.
 impl std::fmt::Debug for Connector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -103,6 +115,17 @@ impl Connector {
     pub(crate) fn read(path: &Path) -> Result<Self, Refusal> {
         let unreadable = |error| Refusal(format!("cannot read {}: {error}", path.display()));
         let options = file::parse(&std::fs::read(path).map_err(unreadable)?).map_err(Refusal)?;
+        let quoted = quoted_options(&options).join(", ");
+
+        Self::new(options).map_err(|refusal| match quoted.as_str() {
+            "" => refusal,
+            names => {
+                Refusal(format!("quotes count as part of the value, so remove them from {names} ({refusal})"))
+            }
+        })
+    }
+
+    fn new(options: BTreeMap<String, String>) -> Result<Self, Refusal> {
         let router_prefix = format!("transforms.{}.", options.get("transforms").map_or("", |name| name));
         let mut connector = Self {
             options,

@@ -34,6 +34,17 @@ fn rows_map_to_the_records_that_debezium_sent() {
     }
 }
 
+#[test]
+fn quoted_properties_are_named_as_the_cause() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let class = "connector.class=\"io.debezium.connector.postgresql.PostgresConnector\"";
+    std::fs::write(&file, format!("{class}\ntransforms='outbox'\ndatabase.password=\"hunter2\"")).unwrap();
+
+    let error = Source::read(file.path()).unwrap_err().to_string();
+
+    assert!(error.contains("remove them from connector.class, transforms ("), "{error}");
+}
+
 /// Returns Brew's record in the form of the file. Leaves out the two differences that docs/outbox/replace-debezium.md
 /// lists for these rows: the header `event-id`, and the commit time as the default timestamp.
 fn map_row(source: &Source, table: &Table, values: &Json) -> Json {
