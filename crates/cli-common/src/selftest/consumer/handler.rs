@@ -4,11 +4,14 @@ use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, anyhow};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use reqwest::{Client, RequestBuilder, Response, Url, redirect::Policy};
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect::Policy};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use telemetry::internal::{read_limited, redact};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{
     STEP_TIMEOUT,
@@ -20,30 +23,40 @@ const RETRY_WAIT: Duration = Duration::from_millis(200);
 /// A framework can refuse a few requests while it starts.
 const MAX_REFUSALS: u32 = 25;
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Some frameworks commit after they have responded. The receiver allows less time than this.
+const COMMIT_WAIT: Duration = Duration::from_secs(5);
 const BODY_CHARS: usize = 300;
 
 pub(super) struct Handler {
     client: Client,
     url: Url,
-    token: Option<String>,
+    token: String,
     payload: String,
     takes_batches: bool,
     /// The events of each pending request.
     queue: watch::Sender<VecDeque<Vec<Event>>>,
     /// The status with which the handler answered the unreadable event.
     unreadable_status: watch::Sender<u16>,
+    last_answer: watch::Sender<Option<Answered>>,
+}
+
+#[derive(Clone, Copy)]
+struct Answered {
+    status: StatusCode,
+    at: Instant,
 }
 
 impl Handler {
-    pub(super) fn new(url: &str, payload: &str, takes_batches: bool) -> anyhow::Result<Self> {
+    pub(super) fn new(url: &str, token: &str, payload: &str, takes_batches: bool) -> anyhow::Result<Self> {
         Ok(Self {
             client: telemetry::proxy::client_for(url).redirect(Policy::none()).timeout(TIMEOUT).build()?,
             url: url.parse().context("--handler must be a URL")?,
-            token: std::env::var("BREW__HANDLER__TOKEN").ok(),
+            token: token.to_owned(),
             payload: payload.to_owned(),
             takes_batches,
             queue: watch::Sender::default(),
             unreadable_status: watch::Sender::default(),
+            last_answer: watch::Sender::default(),
         })
     }
 
@@ -55,6 +68,12 @@ impl Handler {
     /// Queues one request for all of `events`.
     pub(super) fn send_batch(&self, events: &[&Event]) {
         self.queue.send_modify(|queue| queue.push_back(events.iter().copied().cloned().collect()));
+    }
+
+    /// Returns the last status once every request is answered, and has had time to commit.
+    pub(super) fn settled_status(&self) -> Option<StatusCode> {
+        let answered = self.last_answer.borrow().filter(|_| self.queue.borrow().is_empty())?;
+        (answered.at.elapsed() > COMMIT_WAIT).then_some(answered.status)
     }
 
     pub(super) fn describe_unreadable(&self) -> Result<String, String> {
@@ -85,6 +104,7 @@ impl Handler {
                     if !is_readable {
                         self.unreadable_status.send_replace(status.as_u16());
                     }
+                    self.last_answer.send_replace(Some(Answered { status, at: Instant::now() }));
                     self.queue.send_modify(|queue| _ = queue.pop_front());
                     refusals = 0;
                     continue;
@@ -115,7 +135,7 @@ impl Handler {
 
     async fn show_body(&self, mut response: Response) {
         let body = read_limited(&mut response).await;
-        let body = redact(&body, &self.url, self.token.as_deref());
+        let body = redact(&body, &self.url, Some(&self.token));
         if !body.trim().is_empty() {
             note(format_args!("  {:.BODY_CHARS$}", printable(body.trim())));
         }
@@ -126,7 +146,7 @@ impl Handler {
             [event] if !self.takes_batches => self.single_request(event),
             _ => self.batch_request(events),
         };
-        self.token.iter().fold(request, RequestBuilder::bearer_auth)
+        request.bearer_auth(&self.token)
     }
 
     fn single_request(&self, event: &Event) -> RequestBuilder {

@@ -38,6 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BLOCKED_SESSIONS: &str =
     "from pg_stat_activity where $1 = any (pg_blocking_pids(pid)) and backend_type = 'client backend'";
 
+const TOKEN: &str = "BREW__HANDLER__TOKEN";
+
 const WRONG_KEY: &str = "deduplicate on the header event-id, not on outbox-id";
 const WRONG_SELECTION: &str = "pass every id to inbox_accept_batch, and apply exactly those that it returns";
 const WRONG_TRANSACTION: &str =
@@ -108,9 +110,11 @@ pub async fn run_with(
         interrupt.run_until_signal(test.run(&table)).await
     };
     let checks = if let Some(url) = &args.handler {
-        let handler = Handler::new(url, &args.payload, args.batch)?;
+        let token = std::env::var(TOKEN).unwrap_or_else(|_| Uuid::new_v4().simple().to_string());
+        let handler = Handler::new(url, &token, &args.payload, args.batch)?;
+        let variables = [(TOKEN, token.as_str())];
         tokio::select! {
-            checks = run(Channel::Http(&handler), &[]) => checks?,
+            checks = run(Channel::Http(&handler), &variables) => checks?,
             error = handler.post_all() => return Err(error),
         }
     } else {
@@ -365,6 +369,14 @@ impl Test<'_> {
         while !condition(self).await? {
             if let Some(status) = self.program.exit_status()? {
                 return Ok(Err(format!("the consumer ended with {status} before it could {action}")));
+            }
+            if let Channel::Http(handler) = self.channel
+                && let Some(status) = handler.settled_status()
+            {
+                return Ok(Err(format!(
+                    "the handler answered {status}, but did not {action}: check that it commits, that it uses the \
+                     database in --url, and that --table and --count name its effects"
+                )));
             }
             if Instant::now() > deadline {
                 return Ok(Err(format!("the consumer did not {action} within {STEP_TIMEOUT:?}")));
