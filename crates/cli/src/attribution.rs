@@ -6,9 +6,8 @@ use outbox::Decider;
 
 #[derive(Args)]
 pub(crate) struct Attribution {
-    /// The reason for this action, recorded in the audit trail. Required for `discard`, `skip-head` and
-    /// `prune-adopted`. `republish`, `release`, `reconcile`, `inbox skip` and `inbox accept-gap` need it unless
-    /// --dry-run is set.
+    /// The reason for this action, recorded in the audit trail. Commands that give up, delete or repeat events require
+    /// it, except in a dry run.
     #[arg(long, default_value = "")]
     why: String,
     /// The operator's name, recorded in the audit trail.
