@@ -67,7 +67,7 @@ impl Hardened {
 
 #[tokio::test]
 async fn writer_with_only_the_documented_grants_gets_its_events_published_in_every_mode() {
-    let mut blocks = include_str!("../../../../docs/outbox/writers.md").split("```");
+    let mut blocks = include_str!("../../../../docs/operations/privileges.md").split("```");
     let grants =
         blocks.find_map(|block| block.strip_prefix("sql").filter(|sql| sql.contains("grant"))).unwrap();
     for (delivery, mode) in
@@ -158,7 +158,7 @@ async fn publisher_refuses_to_publish_while_row_level_security_applies_to_its_ro
     }
 }
 
-/// docs/operations/configuration.md lists the privileges that a publisher needs if partition maintenance is off. The
+/// docs/operations/privileges.md lists the privileges that a publisher needs if partition maintenance is off. The
 /// publisher's role has no others. These privileges must also suffice to park a row and to hold back the later rows of
 /// its aggregate.
 #[tokio::test]
