@@ -11,7 +11,7 @@ from statistics import median
 from time import sleep, time
 from uuid import uuid4
 
-from harness.application import COMMANDS, Application
+from harness.application import COMMANDS, TOKEN, Application
 from harness.installation import PROGRAMS, empty_folder, peak_mb
 from harness.network import HOST
 
@@ -52,7 +52,9 @@ with Application(empty_folder(sys.argv[1])) as app:
         app.append(1, EVENTS, keys=KEYS)
         app.run("outbox-publisher --exit-when-drained")
         subprocess.run(
-            [PROGRAMS.parent / "http-load", app.handler_url, str(EVENTS), str(CONCURRENCY)], check=True
+            [PROGRAMS.parent / "http-load", app.handler_url, str(EVENTS), str(CONCURRENCY)],
+            env=app.environment,
+            check=True,
         )
         direct = rate(app)
         receiver = app.start_receiver()
@@ -65,7 +67,7 @@ with Application(empty_folder(sys.argv[1])) as app:
     connection = HTTPConnection(HOST, app.port)
 
     def post(event_id: str, body: str) -> None:
-        connection.request("POST", "/events", body, {"ce-id": event_id})
+        connection.request("POST", "/events", body, {"ce-id": event_id, "authorization": f"Bearer {TOKEN}"})
         connection.getresponse().read()
 
     def produce(event_id: str, body: str) -> None:

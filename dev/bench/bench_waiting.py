@@ -24,9 +24,11 @@ HANGING = 32
 SUCCESSORS = 10_000
 SUCCESSOR_BYTES = 10_000
 
+# A hanging event must outlast the handler's statement_timeout and the receiver's timeout.
 MISBEHAVE = """
     create function misbehave() returns trigger language plpgsql as $$
-        begin perform pg_sleep(31) where new.id = 'hang'; raise 'out of milk'; end $$;
+        begin perform pg_sleep(31) where new.id = 'hang'; raise 'out of milk';
+        exception when query_canceled then perform pg_sleep(21); raise; end $$;
     create trigger misbehave before insert on ratings_seen
         for each row when (new.id in ('hang', 'fail')) execute function misbehave()"""
 
@@ -40,7 +42,7 @@ class Contender:
 
 def start(app: Application, folder: str = "") -> Contender:
     app.sql(MISBEHAVE)
-    app.start(COMMANDS["go"], DATABASE_URL=f"{app.url}?pool_max_conns=16")
+    app.start(COMMANDS["go"])
     return Contender(app, app.start(os.path.join(folder, app.receiver())))
 
 

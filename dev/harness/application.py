@@ -30,6 +30,7 @@ COMMANDS = {
 }
 # With this status, the handler closes the connection without an answer.
 CRASH = 0
+TOKEN = "the-handlers-token"
 
 
 def key_of(event: str) -> str:
@@ -58,7 +59,7 @@ class Application(Installation):
         super().__init__(logs)
         self.port = free_port()
         self.handler_url = f"http://{HOST}:{self.port}/events"
-        self.environment |= {"CONSUMER_NAME": self.name, "PORT": str(self.port)}
+        self.environment |= {"CONSUMER_NAME": self.name, "PORT": str(self.port), "BREW__HANDLER__TOKEN": TOKEN}
         self.run(f"outbox-publisher migrate --inbox --name {self.name}")
         self.run(f"brewctl topics --topic {self.name}")
         self.sql("create table ratings_seen (id text, n serial, at timestamptz default clock_timestamp())")
@@ -91,7 +92,10 @@ class Application(Installation):
         with closing(Consumer(settings)) as group:
             group.commit(offsets=[TopicPartition(self.name, 0, offset)], asynchronous=False)
 
-    def serve(self, answer: Callable[[Request], int], tls: ssl.SSLContext | None = None) -> None:
+    def serve(
+        self, answer: Callable[[Request], int], tls: ssl.SSLContext | None = None, echoes: bool = False
+    ) -> None:
+        """With `echoes`, a successful answer has the request's body."""
         requests = self.requests
 
         class Handler(BaseHTTPRequestHandler):
@@ -105,7 +109,7 @@ class Application(Installation):
                     self.send_response(status)
                     self.send_header("location", "/elsewhere")
                     self.end_headers()
-                    self.wfile.write(b"out of milk" if status >= 400 else b"")
+                    self.wfile.write(b"out of milk" if status >= 400 else request.body if echoes else b"")
 
             def log_message(self, *_: Any) -> None:
                 pass

@@ -239,7 +239,9 @@ def test_requests_are_cloudevents_over_https_with_a_rotating_token(app: Applicat
         select outbox_append_bytes('a', '{app.name}', bytes) from unnest(array['\\xff01'::bytea, null]) bytes""")
     app.run("outbox-publisher --exit-when-drained")
     app.start_receiver(
-        handler__ca_file=credentials.ca_file, handler__token_file=credentials.write("token", "old")
+        handler__ca_file=credentials.ca_file,
+        handler__token="",
+        handler__token_file=credentials.write("token", "old"),
     )
     until("a request", lambda: app.requests)
     credentials.write("token", "new")
@@ -340,6 +342,40 @@ def test_wrong_handlers_fail_the_selftest(app: Application) -> None:
             app, [sys.executable, "-c", (HANDLERS / "handle.py").read_text().replace(right, wrong)]
         )
         assert failed == [check], failed
+
+
+def test_selftest_names_the_answers_of_a_handler_with_another_database(app: Application) -> None:
+    other = app.enter_context(Application(app.supervisor.logs))
+    other.serve(other.apply)
+
+    output = app.run(
+        f"brewctl inbox selftest --handler {other.handler_url} --table ratings_seen --count length($1)*0", status=1
+    )
+
+    assert "answered 204 No Content" in output and "the database in --url" in output
+
+
+def test_dead_letters_are_readable_in_a_terminal(app: Application) -> None:
+    app.serve(lambda _: 422)
+    app.start_receiver()
+    app.send("a1")
+    until("the dead letter", lambda: app.waiting("is_parked"))
+    [letter] = json.loads(app.run("brewctl dlq list --json"))
+
+    in_terminal = ["script", "--quiet", "--command", f"stty cols 120; {PROGRAMS}/brew dlq list", "/dev/null"]
+    environment = app.environment | {"PATH": os.environ["PATH"]}
+    table = subprocess.check_output(in_terminal, env=environment, stdin=subprocess.PIPE, text=True)
+
+    print(table)
+    assert max(map(len, table.splitlines())) <= 120
+    assert letter["topic"] in table and "Unprocessable" in table
+    show = f"brewctl dlq show {letter['topic']} {letter['at']} --url {app.url} --of"
+    assert "out of milk" in app.run(f"{show} {app.name}")
+    assert f"belongs to {app.name}" in app.run(f"{show} other", status=1)
+
+
+def test_dry_run_needs_a_connector(app: Application) -> None:
+    assert app.run("outbox-publisher --dry-run", status=1).startswith("Error: --dry-run needs a connector")
 
 
 def test_handler_that_applies_a_whole_batch_again_fails_the_selftest(app: Application) -> None:

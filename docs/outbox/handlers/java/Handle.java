@@ -3,18 +3,28 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import io.javalin.Javalin;
 import java.io.IOException;
 import java.net.URI;
+import java.security.MessageDigest;
 import java.sql.*;
 
 public class Handle {
     static final ObjectMapper JSON = new ObjectMapper();
+    // A blocked event must free its connection before the receiver's timeout. Local settings also work behind PgBouncer.
+    static final String TIMEOUTS = "set local lock_timeout = '5s'; set local statement_timeout = '10s'";
 
     public static void main(String[] args) {
         Javalin.create().post("/events", request -> {
+            if (!hasToken(request.header("authorization"))) {
+                request.status(401).result("wrong token");
+                return;
+            }
+
             byte[] body = request.bodyAsBytes();
             try (var database = connect(URI.create(System.getenv("DATABASE_URL")));
+                    var timeouts = database.createStatement();
                     var accept = database.prepareStatement("select where inbox_accept(?, ?)");
                     var insert = database.prepareStatement("insert into ratings_seen (id) values (?)")) {
                 database.setAutoCommit(false);
+                timeouts.execute(TIMEOUTS);
                 accept.setString(1, System.getenv("CONSUMER_NAME"));
                 accept.setString(2, request.header("ce-id"));
                 insert.setString(1, JSON.readTree(body).required("id").asText());
@@ -28,6 +38,12 @@ public class Handle {
                 request.status(422).result(error.getMessage());
             }
         }).start("127.0.0.1", Integer.parseInt(System.getenv("PORT")));
+    }
+
+    static boolean hasToken(String authorization) {
+        String token = System.getenv().getOrDefault("BREW__HANDLER__TOKEN", "");
+        return !token.isEmpty() && authorization != null
+                && MessageDigest.isEqual(authorization.getBytes(), ("Bearer " + token).getBytes());
     }
 
     // Use your application's connection pool instead. JDBC does not accept a login in front of the host.
