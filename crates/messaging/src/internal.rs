@@ -4,7 +4,7 @@ pub use crate::{
     consumer::{manual::ManualMember, tracking::gap_of},
     headers::Exact,
     processing::{count_retry, report_gaps, start_span},
-    reader::has_records,
+    reader::{has_records, peek},
     redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},
     survey::{GroupOffset, PartitionLog, TopicPartition},

@@ -176,14 +176,24 @@ pub async fn has_records(
     from: &Offsets,
     to: &Offsets,
 ) -> Result<bool, Error> {
+    // An open transaction hides its records from every consumer.
+    Ok(peek(options, topic, from, to).await?.unwrap_or(false))
+}
+
+/// Like [`has_records`], but returns `None` if an open transaction or a slow broker leaves the answer open.
+pub async fn peek(
+    options: &KafkaOptions,
+    topic: &str,
+    from: &Offsets,
+    to: &Offsets,
+) -> Result<Option<bool>, Error> {
     let stop_at_first = |found: &mut bool, _| {
         *found = true;
         ControlFlow::Break(())
     };
     match fold_ranges(options, topic, from.ranges_to(to, topic), PEEK_TIMEOUT, false, stop_at_first).await {
-        // An open transaction hides its records from every consumer.
-        Err(Error::EndNotReached { .. }) => Ok(false),
-        found => found,
+        Err(Error::EndNotReached { .. }) => Ok(None),
+        found => found.map(Some),
     }
 }
 

@@ -17,7 +17,7 @@ pub use crate::{
         ownership::refuse_foreign_inbox,
     },
     failures::waiting_failures,
-    outstanding::{Obstacle, Outstanding},
+    outstanding::{NO_PROOF_ADVICE, Obstacle, Outstanding},
     verify::{
         gaps::find_gaps,
         inbox::{Comparison, ID_HEADERS, compare_inbox},

@@ -14,16 +14,19 @@ use std::{
 };
 
 use inbox::internal::{ConsumerStatus, Session};
-use messaging::{Group, KafkaOptions, Offsets, admin, internal::has_records};
+use messaging::{Group, KafkaOptions, Offsets, admin, internal::peek};
 use outbox::internal::{connector, timers};
 
 use crate::{
-    Database, Pool, Result,
-    consumers::consumer_statuses,
+    Database, Databases, Pool, Result,
+    consumers::{consumer_statuses, require_migrated},
     dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
-    failures::{self, Failure},
+    failures::{self, Cause, Failure},
 };
 
+/// A plain retry would repeat the effects of a handler that lacks `inbox_accept`.
+pub const NO_PROOF_ADVICE: &str = "the handler must commit inbox_accept with this consumer's name and ce-id; a \
+    retry can repeat its effects, so first read \"Events without proof\" in the runbook";
 const MAX_LISTED_FAILURES: usize = 10;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const STORED_OFFSETS: &str = "
@@ -48,11 +51,18 @@ impl Obstacle {
     }
 
     fn of_failure(owner: &str, failure: &Failure, command: &str) -> Self {
-        let Failure { state, topic, aggregate_id, attempts, reason, .. } = failure;
+        let Failure { state, topic, aggregate_id, attempts, reason, target, .. } = failure;
+        let advice = match failure.cause {
+            Cause::MissingTopic | Cause::InvalidTopic => {
+                format!("create the topic, or run `brewctl outbox redrive {} --to-topic TOPIC`", target.id)
+            }
+            Cause::NoProof => NO_PROOF_ADVICE.to_owned(),
+            _ => format!("see `brewctl {command}`"),
+        };
         Self {
             text: format!(
                 "{owner}: an event of {aggregate_id} on {topic} is {state} after {attempts} attempt(s): {reason}; \
-                 see `brewctl {command}`"
+                 {advice}"
             ),
             needs_operator: *state != "retrying",
         }
@@ -81,7 +91,7 @@ struct Idle {
 
 /// Checks the outboxes and the inboxes of some databases repeatedly.
 pub struct Outstanding<'a> {
-    databases: &'a [Database],
+    databases: &'a Databases,
     kafka: &'a KafkaOptions,
     pool: Pool,
     /// Only reads end offsets, so it belongs to no real group.
@@ -91,7 +101,7 @@ pub struct Outstanding<'a> {
 
 impl<'a> Outstanding<'a> {
     /// Connects later.
-    pub fn new(databases: &'a [Database], kafka: &'a KafkaOptions) -> Result<Self> {
+    pub fn new(databases: &'a Databases, kafka: &'a KafkaOptions) -> Result<Self> {
         Ok(Self {
             databases,
             kafka,
@@ -121,8 +131,8 @@ impl<'a> Outstanding<'a> {
         if obstacles.is_empty() {
             self.idle = earlier.or_else(|| Some(Idle { ends: ends.clone(), since: Instant::now() }));
         }
-        for database in self.databases {
-            obstacles.extend(self.check_outbox(database).await?);
+        for database in self.databases.all() {
+            obstacles.extend(self.check_outbox(database, &consumers).await?);
         }
 
         if obstacles.is_empty() && self.reader.ends(&topics).await? != ends {
@@ -138,9 +148,14 @@ impl<'a> Outstanding<'a> {
 
     async fn find_consumers(&mut self) -> Result<Vec<Consumer<'a>>> {
         let mut consumers = Vec::new();
-        for database in self.databases {
+        for database in self.databases.all() {
             let mut client = self.pool.take(database).await?;
-            let names = consumer_names(&mut client).await?.active;
+            let mut names = consumer_names(&mut client).await?.active;
+            // A Rust consumer is in its inbox only after its first event.
+            names.extend(self.databases.is_shop().then(|| database.name.clone()));
+            if !names.is_empty() {
+                require_migrated(&client, database).await?;
+            }
             self.pool.give_back(database, client);
             let mut statuses = consumer_statuses(&mut self.pool, database).await?;
 
@@ -179,9 +194,12 @@ impl<'a> Outstanding<'a> {
         }
 
         for topic in self.unfinished_topics(consumer, ends).await? {
-            obstacles.push(Obstacle::passing(format!(
-                "{name}: has not finished reading {topic}; check that the consumer and its handler run, or {if_unused}"
-            )));
+            let advice = match self.reader.has_members(name).await {
+                Ok(true) => "the consumer is running, so check that its handler answers".to_owned(),
+                Ok(false) => format!("start the consumer, or {if_unused}"),
+                Err(error) => telemetry::chain(&error),
+            };
+            obstacles.push(Obstacle::passing(format!("{name}: has not finished reading {topic}; {advice}")));
         }
 
         // The status is read again, because an offset also passes an event that is stored to wait.
@@ -218,7 +236,9 @@ impl<'a> Outstanding<'a> {
                 .iter()
                 .any(|(name, partition, end)| name == topic && offsets.get(name, partition) != end);
             // Only a receiver passes the transaction markers at a partition's end.
-            if differs && (consumer.is_receiver() || has_records(self.kafka, topic, &offsets, ends).await?) {
+            if differs
+                && (consumer.is_receiver() || peek(self.kafka, topic, &offsets, ends).await? != Some(false))
+            {
                 unfinished.push(topic.clone());
             }
         }
@@ -235,16 +255,23 @@ impl<'a> Outstanding<'a> {
             .collect()
     }
 
-    async fn check_outbox(&mut self, database: &Database) -> Result<Vec<Obstacle>> {
+    async fn check_outbox(
+        &mut self,
+        database: &Database,
+        consumers: &[Consumer<'_>],
+    ) -> Result<Vec<Obstacle>> {
         let name = format!("outbox {}", database.name);
         let mut obstacles = Vec::new();
         let mut client = self.pool.take(database).await?;
         if outbox::is_inbox_only(&client).await? {
             self.pool.give_back(database, client);
+            if consumers.iter().all(|consumer| consumer.database.url != database.url) {
+                obstacles.push(Obstacle::passing(format!("no consumer is registered in {}", database.name)));
+            }
             return Ok(obstacles);
         }
 
-        // Timers and a connector's stream come first, because their events can move into the table.
+        // The table is read last, because timers and a connector's stream can move events into it.
         if timers::outlook(&client).await?.lateness.is_some() {
             obstacles.push(Obstacle::passing(format!("{name}: a timer is due; see `brewctl outbox timers`")));
         }

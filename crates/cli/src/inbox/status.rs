@@ -7,7 +7,7 @@ use comfy_table::ContentArrangement;
 use operations::{
     Pool,
     failures::{Cause, Failure},
-    internal::{ConsumerStatus, waiting_failures},
+    internal::{ConsumerStatus, NO_PROOF_ADVICE, waiting_failures},
 };
 use serde::Serialize;
 
@@ -106,6 +106,9 @@ fn show(Report { consumer, status, events }: &Report) {
 
     if !events.is_empty() {
         show_events(events);
+    }
+    if status.without_proof > 0 {
+        note(format_args!("warning: {NO_PROOF_ADVICE}"));
     }
     if parked + retrying > events.len() as i64 {
         note(format_args!("listed {} of {} failed events; see --count", events.len(), parked + retrying));

@@ -26,7 +26,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let databases = args.selector.all().await?;
     let kafka = args.selector.outboxes.target.kafka(databases.is_shop())?;
-    let mut outstanding = Outstanding::new(databases.all(), &kafka)?;
+    let mut outstanding = Outstanding::new(&databases, &kafka)?;
 
     loop {
         let check = timeout(CHECK_TIMEOUT, outstanding.check()).await;

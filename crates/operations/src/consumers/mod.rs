@@ -66,12 +66,17 @@ pub(crate) async fn is_receiver(session: Session<'_>) -> Result<bool> {
 /// Connects to `database`, and fails unless its inbox is migrated.
 pub async fn open_migrated(database: &Database) -> Result<Client> {
     let client = database.open().await?;
-    if !has_receiver_tables(&client).await? {
+    require_migrated(&client, database).await?;
+    Ok(client)
+}
+
+pub(crate) async fn require_migrated(client: &Client, database: &Database) -> Result<()> {
+    if !has_receiver_tables(client).await? {
         return Err(Error::Invalid(format!(
             "cannot read inbox_waiting, inbox_consumers and inbox_offsets in {}; check the URL and the role's \
              grants, or run `outbox-publisher migrate --inbox --no-outbox`",
             database.name
         )));
     }
-    Ok(client)
+    Ok(())
 }
