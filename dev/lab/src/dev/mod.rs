@@ -23,17 +23,19 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     interrupt::Interrupt,
-    local::{self, free_port, kafka_options},
+    local::{self, kafka_options, port_or_free},
     output::note,
 };
 use children::Children;
 use handler::Handler;
 use programs::Programs;
 use servers::{Addresses, Given};
-use workspace::Workspace;
+use workspace::{CONSOLE_URL, Workspace};
 
 /// The name of the local database, of a new outbox, and of the default consumer.
 const APPLICATION: &str = "app";
+/// A shell's exit code after Ctrl-C. An interrupted test run must not pass.
+const INTERRUPTED: u8 = 130;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -85,7 +87,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let result = match servers::start(&workspace, &given, &stop).await {
         Ok(addresses) => {
             let serving = serve(&args, &handlers, &addresses, &workspace, &mut children);
-            stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::SUCCESS))
+            stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::from(INTERRUPTED)))
         }
         Err(error) => Err(error),
     };
@@ -117,12 +119,14 @@ async fn serve(
     children: &mut Children,
 ) -> anyhow::Result<ExitCode> {
     let consumer = handlers.first().map_or(APPLICATION, |handler| &handler.consumer);
-    let token = workspace.save_variables(addresses, consumer)?;
+    let console_port = port_or_free(workspace.previous_port(CONSOLE_URL))?;
+    let console_url = format!("http://127.0.0.1:{console_port}");
+    let token = workspace.save_variables(addresses, consumer, &console_url)?;
+
     let programs = Programs { addresses, token: &token };
     programs.migrate().await?;
     create_missing_topics(&addresses.brokers.value, &args.topic).await?;
 
-    let console_port = free_port()?;
     children.start("outbox-publisher", programs.publisher()?)?;
     children.start("the console", programs.console(console_port)?)?;
     for handler in handlers {
@@ -135,7 +139,7 @@ async fn serve(
     }
 
     handlers.iter().for_each(|handler| note(format_args!("{:<9} {handler}", "consumer")));
-    note(format_args!("{:<9} http://127.0.0.1:{console_port}", "console"));
+    note(format_args!("{:<9} {console_url}", "console"));
     note(format_args!("ready. In another terminal, run `. {}` first.", workspace.variables_file.display()));
     if let Some(application) = programs.application(&args.command, consumer) {
         children.start_application(application)?;

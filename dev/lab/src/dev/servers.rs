@@ -4,7 +4,6 @@ use std::{io::IsTerminal, net::IpAddr};
 
 use anyhow::{Context, anyhow, ensure};
 use database::ConnectionString;
-use reqwest::Url;
 use tokio_util::sync::CancellationToken;
 
 use super::{APPLICATION, ensure_not_stopped, workspace::Workspace};
@@ -55,6 +54,11 @@ impl Given {
         let brokers = brokers.transpose().map_err(|why| anyhow!("KAFKA_BROKERS: {why}"))?;
 
         let remote_hosts = remote_hosts(database.as_deref(), brokers.as_deref())?;
+        ensure!(
+            brokers.is_some() || remote_hosts.is_empty(),
+            "DATABASE_URL is not local, so its events would be lost to a local Kafka; unset it, or also set \
+             KAFKA_BROKERS"
+        );
         Ok(Self { database, brokers, remote_hosts })
     }
 
@@ -107,7 +111,7 @@ pub(super) async fn start(
     let database = match &given.database {
         Some(url) => Address::given("postgres", "DATABASE_URL", url),
         None => {
-            let port = workspace.previous("DATABASE_URL").and_then(|url| Url::parse(url).ok()?.port());
+            let port = workspace.previous_port("DATABASE_URL");
             let server = own::start_postgres(&workspace.profile, has_docker, port).await?;
             Address::own("postgres", create_database(&server.address).await?, &server.description)
         }
@@ -117,12 +121,15 @@ pub(super) async fn start(
     let brokers = match &given.brokers {
         Some(brokers) => Address::given("kafka", "KAFKA_BROKERS", brokers),
         None => {
-            let port =
-                workspace.previous("KAFKA_BROKERS").and_then(|list| list.rsplit(':').next()?.parse().ok());
+            let port = workspace.previous_port("KAFKA_BROKERS");
             let server = own::start_kafka(&workspace.profile, has_docker, port).await?;
             Address::own("kafka", server.address, &server.description)
         }
     };
+
+    if brokers.is_own && !database.is_own {
+        note("warning: the pending events of DATABASE_URL go to this local Kafka, and to no other");
+    }
     Ok(Addresses { database, brokers })
 }
 

@@ -5,16 +5,18 @@ use std::{
     fs::{File, TryLockError},
     io::Write,
     os::unix::fs::OpenOptionsExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use cli_common::profile::{Profile, state_root};
 use uuid::Uuid;
 
 use super::servers::Addresses;
+use crate::local::own;
 
 pub(super) const TOKEN: &str = "BREW__HANDLER__TOKEN";
+pub(super) const CONSOLE_URL: &str = "BREW_CONSOLE_URL";
 
 pub(super) struct Workspace {
     pub(super) profile: Profile,
@@ -29,8 +31,11 @@ pub(super) struct Workspace {
 impl Workspace {
     pub(super) fn open() -> anyhow::Result<Self> {
         let root = state_root();
-        if !root.exists() {
+        let is_new = !root.exists();
+        if is_new {
             std::fs::create_dir_all(&root).with_context(|| format!("failed to create {}", root.display()))?;
+        }
+        if is_new || root.ends_with(".brew") {
             std::fs::write(root.join(".gitignore"), "*\n")?;
         }
 
@@ -44,11 +49,14 @@ impl Workspace {
             Err(TryLockError::Error(error)) => return Err(error).context("failed to lock dev.lock"),
         }
 
+        let profile = Profile::named("application");
+        claim(&root, &profile)?;
+
         let variables_file = root.join("dev.env");
         let script = std::fs::read_to_string(&variables_file).unwrap_or_default();
         let assignments = script.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
         Ok(Self {
-            profile: Profile::named("dev"),
+            profile,
             previous: assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             variables_file,
             children_file: root.join("dev.pids"),
@@ -56,8 +64,13 @@ impl Workspace {
         })
     }
 
-    pub(super) fn previous(&self, name: &str) -> Option<&str> {
+    fn previous(&self, name: &str) -> Option<&str> {
         self.previous.get(name).map(String::as_str)
+    }
+
+    /// Returns the port of an address from the last run.
+    pub(super) fn previous_port(&self, name: &str) -> Option<u16> {
+        self.previous(name)?.rsplit(':').next()?.split('/').next()?.parse().ok()
     }
 
     /// Returns the variable if the user has set it, and did not take it from the variables file.
@@ -66,7 +79,12 @@ impl Workspace {
     }
 
     /// Returns the handlers' token. The file omits given values, which can be secrets and could need quoting.
-    pub(super) fn save_variables(&self, addresses: &Addresses, consumer: &str) -> anyhow::Result<String> {
+    pub(super) fn save_variables(
+        &self,
+        addresses: &Addresses,
+        consumer: &str,
+        console_url: &str,
+    ) -> anyhow::Result<String> {
         let given_token = self.given(TOKEN);
         let own_token =
             self.previous(TOKEN).map_or_else(|| Uuid::new_v4().simple().to_string(), str::to_owned);
@@ -74,6 +92,7 @@ impl Workspace {
             ("DATABASE_URL", addresses.database.if_own()),
             ("KAFKA_BROKERS", addresses.brokers.if_own()),
             ("CONSUMER_NAME", Some(consumer)),
+            (CONSOLE_URL, Some(console_url)),
             (TOKEN, given_token.is_none().then_some(own_token.as_str())),
         ];
 
@@ -86,4 +105,21 @@ impl Workspace {
         }
         Ok(given_token.unwrap_or(own_token))
     }
+}
+
+/// A copy of the folder names the original's data and processes, which it must neither use nor delete.
+fn claim(root: &Path, profile: &Profile) -> anyhow::Result<()> {
+    let here = root.canonicalize()?;
+    let read_home = |root: &Path| std::fs::read_to_string(root.join("dev.home")).ok().map(PathBuf::from);
+
+    if let Some(home) = read_home(root).filter(|home| *home != here) {
+        ensure!(
+            read_home(&home).is_none(),
+            "{} is a copy of {}; delete the copy to start with new servers",
+            here.display(),
+            home.display()
+        );
+        own::follow_move(profile, &home, &here)?;
+    }
+    Ok(std::fs::write(root.join("dev.home"), here.as_os_str().as_encoded_bytes())?)
 }

@@ -92,11 +92,15 @@ pub(crate) async fn stop(profile: &Profile, service: &str) -> anyhow::Result<()>
 
 /// Deletes the profile's containers and volumes, if it has any.
 pub(crate) async fn delete(profile: &Profile, state: &State) -> anyhow::Result<()> {
-    if state.in_docker() { run(profile, &["down", "--volumes"]).await } else { Ok(()) }
+    // An interrupted start can leave a volume that the state does not list.
+    let may_have_volumes = state.in_docker() || profile.folder().join(PROJECT_FILE).exists();
+    if may_have_volumes { run(profile, &["down", "--volumes"]).await } else { Ok(()) }
 }
 
+/// The command has its own process group, so that a second Ctrl-C does not interrupt the clean-up.
 async fn run(profile: &Profile, arguments: &[&str]) -> anyhow::Result<()> {
-    let output = docker(profile, arguments).output().await.context("failed to run docker compose")?;
+    let output =
+        docker(profile, arguments).process_group(0).output().await.context("failed to run docker compose")?;
     ensure!(output.status.success(), "docker compose {} failed", arguments.join(" "));
     Ok(())
 }

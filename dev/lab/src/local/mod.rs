@@ -26,7 +26,7 @@ use crate::{
 };
 
 pub use cli_common::profile::{Profile, kafka_options};
-pub(crate) use process::{Process, free_port, runs};
+pub(crate) use process::{Process, free_port, port_or_free, runs};
 pub use state::State;
 
 const REPORTED_LOG_LINES: usize = 15;
@@ -170,17 +170,19 @@ pub(crate) async fn down(profile: &Profile) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Tries every server before it returns the first error.
 async fn stop(profile: &Profile, state: &State) -> anyhow::Result<()> {
+    let mut results = Vec::new();
     if let Some(jaeger) = &state.jaeger {
-        jaeger::stop(profile, jaeger).await?;
+        results.push(jaeger::stop(profile, jaeger).await);
     }
     if let Some(kafka) = &state.kafka {
-        kafka::stop(profile, kafka).await?;
+        results.push(kafka::stop(profile, kafka).await);
     }
     if let Some(postgres) = &state.postgres {
-        postgres::stop(profile, postgres).await?;
+        results.push(postgres::stop(profile, postgres).await);
     }
-    Ok(())
+    results.into_iter().collect()
 }
 
 /// Stops the servers that `up` started and deletes their data. On external servers, deletes the shop's databases and
@@ -199,13 +201,13 @@ pub(crate) async fn reset(profile: &Profile) -> anyhow::Result<()> {
 
 /// Stops the servers that `up` started and deletes their data. External servers are not changed.
 pub(crate) async fn discard(profile: &Profile) -> anyhow::Result<()> {
-    if let Some(state) = State::load(profile)? {
-        stop(profile, &state).await?;
-        if let Some(postgres) = &state.postgres {
-            postgres::delete(postgres)?;
-        }
-        compose::delete(profile, &state).await?;
+    let state = State::load(profile)?.unwrap_or_default();
+    stop(profile, &state).await?;
+    if let Some(postgres) = &state.postgres {
+        postgres::delete(postgres)?;
     }
+    compose::delete(profile, &state).await?;
+
     let folder = profile.folder();
     if folder.exists() {
         std::fs::remove_dir_all(&folder).with_context(|| format!("failed to delete {}", folder.display()))?;

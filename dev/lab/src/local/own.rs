@@ -3,11 +3,13 @@
 //! These servers hold the user's data, so a profile keeps the way in which it first started each. It never falls back
 //! to another way or to the embedded broker. Its state file never names an external server.
 
+use std::path::Path;
+
 use anyhow::{Context, bail};
 
 use super::{
     Process, Profile, State, compose, kafka, postgres,
-    state::{KafkaKind, PostgresKind},
+    state::{KafkaKind, Postgres, PostgresKind},
 };
 
 pub(crate) struct Server {
@@ -26,6 +28,12 @@ pub(crate) async fn start_postgres(
     port: Option<u16>,
 ) -> anyhow::Result<Server> {
     let mut state = State::load(profile)?.unwrap_or_default();
+    if let Some(Postgres { how: PostgresKind::System { data, .. }, .. }) = &state.postgres
+        && !data.exists()
+    {
+        bail!("the data of Postgres is gone from {}; start again with --reset", data.display());
+    }
+
     if !state.postgres_process().is_some_and(Process::alive) {
         let was_in_docker = state.postgres.as_ref().map(|last| matches!(last.how, PostgresKind::Compose));
         state.postgres = Some(match uses_docker(was_in_docker, has_docker, "BREW_POSTGRES", "system")? {
@@ -85,6 +93,17 @@ fn uses_docker(
         (None, Some(way)) if way == other_way => Ok(false),
         (None, Some(way)) => bail!("{variable} must be `compose` or `{other_way}`, not `{way}`"),
     }
+}
+
+/// Updates the path of Postgres's data after the folder `old` was renamed to `new`.
+pub(crate) fn follow_move(profile: &Profile, old: &Path, new: &Path) -> anyhow::Result<()> {
+    let mut state = State::load(profile)?.unwrap_or_default();
+    if let Some(Postgres { how: PostgresKind::System { data, .. }, .. }) = &mut state.postgres
+        && let Ok(inside) = data.strip_prefix(old)
+    {
+        *data = new.join(inside);
+    }
+    state.save(profile)
 }
 
 /// Keeps the data.

@@ -124,7 +124,7 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
 }
 
 /// Like [`free_port`], but takes `preferred` unless a server listens on it.
-pub(super) fn port_or_free(preferred: Option<u16>) -> anyhow::Result<u16> {
+pub(crate) fn port_or_free(preferred: Option<u16>) -> anyhow::Result<u16> {
     preferred.and_then(|port| reserve_port(port).ok()).map_or_else(free_port, Ok)
 }
 
