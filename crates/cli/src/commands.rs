@@ -2,9 +2,9 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
-use cli_common::interrupt::Interrupt;
+use cli_common::{interrupt::Interrupt, output::note, profile::state_root};
 
 use crate::{audit, console, dlq, end_offsets, inbox, outbox, shop, topics};
 
@@ -87,8 +87,24 @@ pub(crate) fn parse() -> Args {
         list(true),
         list(false)
     );
-    Args::from_arg_matches(&program.help_template(template).get_matches())
-        .unwrap_or_else(|error| error.exit())
+    let matches = program.help_template(template).try_get_matches();
+    matches.and_then(|matches| Args::from_arg_matches(&matches)).unwrap_or_else(|error| {
+        if error.kind() == ErrorKind::MissingRequiredArgument {
+            mention_dev_variables();
+        }
+        error.exit()
+    })
+}
+
+/// In the folder of `brewctl dev`, a command most often fails because its terminal lacks the servers' addresses.
+pub(crate) fn mention_dev_variables() {
+    let file = state_root().join("dev.env");
+    let is_dev = std::env::args_os().nth(1).is_some_and(|command| command == "dev");
+    let has_addresses = ["DATABASE_URL", "KAFKA_BROKERS"].iter().all(|name| std::env::var_os(name).is_some());
+
+    if file.exists() && !is_dev && !has_addresses {
+        note(format_args!("hint: for the servers of `brewctl dev`, run `. {}` first", file.display()));
+    }
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {

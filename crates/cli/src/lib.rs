@@ -24,6 +24,7 @@ pub async fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             cli_common::output::note(format_args!("error: {error:#}"));
+            commands::mention_dev_variables();
             ExitCode::FAILURE
         }
     }
