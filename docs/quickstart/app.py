@@ -8,7 +8,7 @@ import psycopg
 from flask import Flask, request
 from psycopg.types.json import Jsonb
 
-AUTHORIZATION = f"Bearer {os.environ['BREW__HANDLER__TOKEN']}".encode()
+TOKEN = os.environ["BREW__HANDLER__TOKEN"]
 app = Flask(__name__)
 
 
@@ -45,8 +45,9 @@ def points(customer: str) -> str:
 @app.before_request
 def check_token() -> tuple[str, int] | None:
     """Only the receiver may post events."""
-    given = request.headers.get("authorization", "").encode()
-    if request.path.startswith("/events") and not hmac.compare_digest(given, AUTHORIZATION):
+    authorization = request.headers.get("authorization", "")
+    has_token = TOKEN and hmac.compare_digest(authorization.encode(), f"Bearer {TOKEN}".encode())
+    if request.path.startswith("/events") and not has_token:
         return "wrong token", 401
     return None
 

@@ -9,7 +9,7 @@ from psycopg.types.json import Jsonb
 from psycopg_pool import ConnectionPool, PoolTimeout
 
 NAME = os.environ["CONSUMER_NAME"]
-AUTHORIZATION = f"Bearer {os.environ['BREW__HANDLER__TOKEN']}".encode()
+TOKEN = os.environ["BREW__HANDLER__TOKEN"]
 # A blocked event must free its connection before the receiver's timeout. Local settings also work behind PgBouncer.
 TIMEOUTS = "select set_config('lock_timeout', '5s', true), set_config('statement_timeout', '10s', true)"
 
@@ -21,7 +21,8 @@ pool = ConnectionPool(os.environ["DATABASE_URL"], open=True, min_size=1, max_siz
 
 @app.post("/events")
 def handle() -> tuple[str, int]:
-    if not hmac.compare_digest(request.headers.get("authorization", "").encode(), AUTHORIZATION):
+    authorization = request.headers.get("authorization", "")
+    if not TOKEN or not hmac.compare_digest(authorization.encode(), f"Bearer {TOKEN}".encode()):
         return "wrong token", 401
 
     rating = request.get_json()  # Flask answers 400 or 415 if the body is not JSON.

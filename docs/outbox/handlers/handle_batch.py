@@ -12,7 +12,7 @@ from psycopg.types.json import Jsonb
 from psycopg_pool import ConnectionPool, PoolTimeout
 
 NAME = os.environ["CONSUMER_NAME"]
-AUTHORIZATION = f"Bearer {os.environ['BREW__HANDLER__TOKEN']}".encode()
+TOKEN = os.environ["BREW__HANDLER__TOKEN"]
 # A blocked batch must fail before the receiver's timeout. Local settings also work behind PgBouncer.
 TIMEOUTS = "select set_config('lock_timeout', '5s', true), set_config('statement_timeout', '10s', true)"
 
@@ -23,7 +23,8 @@ pool = ConnectionPool(os.environ["DATABASE_URL"], open=True, timeout=10)
 
 @app.post("/events")
 def handle() -> tuple[str, int]:
-    if not hmac.compare_digest(request.headers.get("authorization", "").encode(), AUTHORIZATION):
+    authorization = request.headers.get("authorization", "")
+    if not TOKEN or not hmac.compare_digest(authorization.encode(), f"Bearer {TOKEN}".encode()):
         return "wrong token", 401
     if request.mimetype != "application/cloudevents-batch+json":
         # A 415 would park every event, although only a setting is wrong.

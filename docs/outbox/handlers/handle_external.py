@@ -8,7 +8,7 @@ from flask import Flask, request
 from psycopg_pool import ConnectionPool
 
 NAME = os.environ["CONSUMER_NAME"]
-AUTHORIZATION = f"Bearer {os.environ['BREW__HANDLER__TOKEN']}".encode()
+TOKEN = os.environ["BREW__HANDLER__TOKEN"]
 TIMEOUTS = "select set_config('lock_timeout', '5s', true), set_config('statement_timeout', '10s', true)"
 
 app = Flask(__name__)
@@ -20,7 +20,8 @@ provider = httpx.Client(base_url=os.environ["PROVIDER_URL"], timeout=5)
 
 @app.post("/events")
 def handle() -> tuple[str, int]:
-    if not hmac.compare_digest(request.headers.get("authorization", "").encode(), AUTHORIZATION):
+    authorization = request.headers.get("authorization", "")
+    if not TOKEN or not hmac.compare_digest(authorization.encode(), f"Bearer {TOKEN}".encode()):
         return "wrong token", 401
 
     # The call comes first, and outside the transaction. After a crash it is repeated, with the same key.
