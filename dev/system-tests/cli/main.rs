@@ -11,6 +11,7 @@ mod lab_steps;
 mod local;
 mod outbox_verify;
 mod parked_rows;
+mod reference;
 mod secrets;
 mod shutdown;
 mod state_folder;
