@@ -261,11 +261,17 @@ $(HANDLERS)/ready: $(shell find docs/outbox/handlers -type f)
 # CASES is a regular expression that selects tests by name.
 test-receiver: $(HANDLERS)/ready ## Test inbox-receiver with the example handlers, under kills, outages and a restore
 test-timers: ## Test timers in every publish mode, under races and crashes
+test-dev: ## Test `brewctl dev` and `brewctl outbox wait`
 test-receiver: PARALLEL := dev/system-tests/parallel.sh 5
-test-receiver test-timers: test-%: $(VENV)/ready
+test-receiver test-timers test-dev: test-%: $(VENV)/ready
 	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast --jaeger -- \
 	    $(PARALLEL) $(PYTEST) dev/system-tests/$* --logs=$(TARGET)/$*-logs --cases='$(CASES)'
+
+# The `slow_` cases build Brew from source, and the last needs a cluster: CASES=slow_
+test-manual: $(VENV)/ready ## Run the commands of the README, the tutorial and the Compose example from their Markdown
+	@$(BUILD_TESTED)
+	@BREW_BIN=$(TARGET)/debug $(PYTEST) dev/system-tests/manual --logs=$(TARGET)/manual-logs --cases='$(or $(CASES),^(?!slow_))'
 
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
 	@$(BUILD_TESTED)
@@ -387,7 +393,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 
 DEV_PYTHON := dev/harness dev/soak dev/bench dev/system-tests
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
-EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py $(wildcard docs/outbox/handlers/*.py)
+EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py $(wildcard docs/outbox/handlers/*.py docs/quickstart/*.py)
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh
@@ -404,15 +410,15 @@ lint-workflows: ## Check the GitHub workflows (needs actionlint)
 	@actionlint
 
 manifests: $(VENV)/ready ## Validate the Dockerfile, docker-compose.yml, every Kubernetes overlay and the Helm chart
-	@$(VENV)/hadolint Dockerfile
+	@$(VENV)/hadolint Dockerfile docs/quickstart/Dockerfile
 	@$(VENV)/yamllint -c k8s/yamllint.yaml docker-compose.yml k8s deploy
-	@$(VENV)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml
+	@$(VENV)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml docs/quickstart/compose.yaml
 	@$(VENV)/python deploy/check_compose.py && $(VENV)/python k8s/check.py
 
 ##@ Release (dev/releasing.md)
 
 dist: ## Build a release archive with the programs and shell completions, in target/archives
-	@OPENSSL_NO_VENDOR=0 $(RELEASE) --locked && install/dist.sh $(TARGET)/release $(TARGET)/archives
+	@$(RELEASE) --locked && install/dist.sh $(TARGET)/release $(TARGET)/archives
 
 package: ## Pack brew-outbox and its dependencies under their published names, in target/package
 	@CARGO="$(CARGO)" python3 install/package.py $(TARGET)

@@ -17,8 +17,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [compat, console, consumers, debezium, failover, faults, fuzz, install, kafka, operations, orms, pooler,
-                postgres, privileges, random-soak, receiver, rotation, soak, timers, writers]
+        suite: [compat, console, consumers, debezium, dev, failover, faults, fuzz, install, kafka, operations, orms,
+                pooler, postgres, privileges, random-soak, receiver, rotation, soak, timers, writers]
     runs-on: ubuntu-24.04
     env:
       BREW_POSTGRES: system
@@ -40,6 +40,22 @@ jobs:
       - if: matrix.suite == 'random-soak'
         run: sudo apt-get install --yes --no-install-recommends prometheus
       - run: make test-${{ matrix.suite }}
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-deny
+      - run: cargo deny check advisories
+
+  manual:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo apt-get update && sudo apt-get install --yes cmake libssl-dev maven openjdk-17-jre-headless pkg-config postgresql
+      - run: kind create cluster --wait 5m
+      - run: make test-manual CASES=slow_
+      - run: make test-manual
 
   kubernetes:
     strategy:

@@ -1,0 +1,165 @@
+"""Tests `brewctl dev`. The manual's suite covers its usual path, with and without Docker."""
+
+import os
+import pty
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from harness.application import TOKEN, Application
+from harness.installation import PROGRAMS, until
+from harness.terminal import Terminal, install_programs
+
+# A server that ignores SIGTERM, behind a wrapper that does not forward signals.
+STUBBORN = """sh -c '(trap "" TERM; echo stubborn; exec sleep 600) & wait'"""
+
+
+@pytest.fixture
+def terminal(logs: Path) -> Iterator[Terminal]:
+    with TemporaryDirectory(prefix="brew-dev-") as name:
+        # Postgres may run as another user.
+        Path(name).chmod(0o711)
+        project = Path(name, "my projé")
+        project.mkdir()
+        with Terminal(project, install_programs(Path(name, "bin")), logs) as opened:
+            opened.avoid_docker()
+            yield opened
+
+
+def use_servers(terminal: Terminal, app: Application) -> str:
+    """Returns the command that serves `app`."""
+    terminal.environment |= {name: app.environment[name] for name in ["DATABASE_URL", "KAFKA_BROKERS"]}
+    return f"brewctl dev --topic {app.name} --handler {app.name}={app.handler_url}"
+
+
+def test_data_and_addresses_survive_until_a_reset(terminal: Terminal) -> None:
+    dev = terminal.start_dev(f"brewctl dev --topic ratings -- {STUBBORN}")
+    dev.await_output("stubborn")
+    variables = terminal.run("cat .brew/dev.env")
+    terminal.run('. .brew/dev.env; psql "$DATABASE_URL" -c "create table kept ()"')
+    assert "already running" in terminal.run("brewctl dev --reset", status=1)
+
+    dev.child.send_signal(signal.SIGHUP)
+    assert dev.child.wait(60) == 130
+    assert dev.survivors() == []
+
+    unset = "unset DATABASE_URL KAFKA_BROKERS; brewctl"
+    for command, status in [("outbox wait", 1), ("inbox status", 2)]:
+        assert "run `. .brew/dev.env` first" in terminal.run(f"{unset} {command}", status)
+    assert "is a copy of" in terminal.run("cp -a . ../copy; cd ../copy; brewctl dev --reset", status=1)
+    terminal.run('mv "$PWD" ../renamed; cd ../renamed')
+
+    # This terminal now has the stopped servers' addresses in its variables.
+    read = """sh -c 'psql "$DATABASE_URL" -c "table kept"'"""
+    terminal.run(f"brewctl dev --topic ratings -- {read}")
+    assert "does not exist" in terminal.run(f"brewctl dev --reset --topic ratings -- {read}", status=1)
+    assert terminal.run("cat .brew/dev.env") == variables
+
+
+def test_next_start_stops_what_a_killed_run_has_left(terminal: Terminal) -> None:
+    killed = terminal.start_dev("brewctl dev --topic ratings --handler http://127.0.0.1:1 -- sleep 600")
+    until("the application", lambda: any(line.endswith(" sleep 600") for line in killed.survivors()))
+    killed.child.kill()
+    killed.child.wait()
+
+    terminal.run("brewctl dev --topic ratings -- true")
+
+    assert killed.survivors() == []
+
+
+def test_ctrl_c_during_the_start_leaves_nothing(terminal: Terminal) -> None:
+    terminal.callback(terminal.run, "brewctl dev --reset")
+    dev = terminal.start("brewctl dev --topic ratings")
+    dev.await_output("starting Apache Kafka")
+
+    dev.press_ctrl_c()
+
+    assert dev.survivors() == []
+
+
+def test_reset_keeps_the_data_of_given_servers(app: Application, terminal: Terminal) -> None:
+    command = use_servers(terminal, app)
+    app.serve(app.apply)
+    app.append(1, 3)
+    terminal.run(f"{command} -- brewctl outbox wait")
+
+    output = terminal.run(f"{command} --reset -- brewctl outbox wait")
+
+    assert "keep their data" in output
+    assert (len(app.applied()), app.stored_offsets(), len(app.requests)) == (3, 3, 3)
+    assert app.status()["gaps"] == []
+    assert "DATABASE_URL" not in terminal.run("cat .brew/dev.env")
+
+
+def test_command_gets_a_plain_url_and_sets_the_exit_code(app: Application, terminal: Terminal) -> None:
+    command = use_servers(terminal, app)
+    terminal.environment["DATABASE_URL"] += "?schema=brew"
+    # These must not lead Brew's programs to another database.
+    terminal.environment |= {"BREW__SOURCES__OTHER__URL": app.url, "BREW__DATABASE__URL": app.url}
+    append = f"select brew.outbox_append('a', '{app.name}', '{{}}')"
+    script = f'psql "$DATABASE_URL" -c "{append}" && brewctl outbox wait && exit 7'
+    accept = "select brew.inbox_accept(%s, %s)"
+    app.serve(lambda request: 204 if app.database.execute(accept, (app.name, request.headers["ce-id"])) else 500)
+
+    terminal.run(f"{command} -- sh -c {shlex.quote(script)}", status=7)
+
+    assert app.sql("select count(*) from brew.processed_outbox_ids") == 1
+    assert app.sql("select count(*) from public.inbox_consumers") == 0
+
+
+def test_each_delivery_prints_one_line(app: Application, terminal: Terminal) -> None:
+    statuses = {b"a1": 500, b"b\x1b\n1": 422}
+    app.serve(lambda request: statuses.get(request.body) or app.apply(request))
+    terminal.environment["BREW__HANDLER__TOKEN"] = TOKEN
+    dev = terminal.start_dev(use_servers(terminal, app))
+    app.producer.produce(app.name, b"b\x1b\n1", b"b\x1b\n", headers=[("event-id", "b1"), ("event-type", "rated")])
+    app.send("a1")
+
+    dev.await_output(f"{app.name} b rated: the handler answered 422 Unprocessable Entity: out of milk")
+    dev.await_output(f"{app.name} a unknown: the handler answered 500 Internal Server Error: out of milk")
+    del statuses[b"a1"]
+    dev.await_output(f"{app.name} a unknown: the handler answered 204 No Content (")
+
+    assert dev.output().count(f"{app.name} <- ") == len(app.requests)
+    assert "parked until `brewctl inbox retry --all`" in dev.output()
+    assert app.requests[0].headers["authorization"] == f"Bearer {TOKEN}"
+    assert TOKEN not in dev.output() + terminal.run("cat .brew/dev.env")
+
+
+def test_remote_server_needs_consent(terminal: Terminal) -> None:
+    terminal.environment["DATABASE_URL"] = "postgres://me:hunter2@db.invalid/app"
+    assert "lost to a local Kafka" in terminal.run("brewctl dev --topic ratings --yes", status=1)
+
+    terminal.environment["KAFKA_BROKERS"] = "127.0.0.1:1"
+    output = terminal.run("brewctl dev --topic ratings", status=1)
+    assert "db.invalid" in output and "--yes" in output and "hunter2" not in output
+
+    keyboard, stdin = pty.openpty()
+    terminal.callback(os.close, keyboard)
+    terminal.callback(os.close, stdin)
+    os.write(keyboard, b"\n")
+    declined = subprocess.run(
+        [PROGRAMS / "brew", "dev", "--topic", "ratings"],
+        cwd=terminal.run("pwd").strip(),
+        env=terminal.environment,
+        stdin=stdin,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert declined.returncode == 1 and "nothing was changed" in declined.stderr
+    terminal.run("test ! -e .brew/application")
+
+
+def test_failing_program_ends_the_run(app: Application, terminal: Terminal) -> None:
+    command = use_servers(terminal, app)
+
+    assert "--batch must be at most" in terminal.run(f"{command} --batch 5000", status=1)
+    assert "failed to start no-such-program" in terminal.run(f"{command} -- no-such-program", status=1)
+    assert "exit status: 3" in terminal.run(f"{command} -- {sys.executable} -c 'exit(3)'", status=3)

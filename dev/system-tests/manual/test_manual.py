@@ -1,0 +1,171 @@
+"""Runs the manual's commands from their Markdown, in a copy of the checkout."""
+
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from time import monotonic
+
+import pytest
+
+from harness.installation import page, until
+from harness.terminal import Foreground, Terminal, install_programs
+
+ROOT = Path(__file__).resolve().parents[3]
+README = "README.md"
+DEVELOP = "docs/outbox/develop.md"
+APPLICATION = "127.0.0.1:8000"
+
+
+@dataclass
+class Step:
+    """A shell block, and the lines of the text block that follows it."""
+
+    script: str
+    expected: list[str] = field(default_factory=list)
+
+
+def steps(path: str, heading: str = "") -> list[Step]:
+    text = (ROOT / path).read_text()
+    if heading:
+        text = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+    found: list[Step] = []
+    for language, body in re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
+        if language == "sh":
+            found.append(Step(body))
+        elif language == "text" and found:
+            found[-1].expected = body.splitlines()
+    assert found
+    return found
+
+
+def has_lines(output: str, expected: list[str]) -> bool:
+    """Durations and counts of attempts may differ."""
+    varying = re.compile(r"\d+(?= ms| attempt)")
+    lines = iter(varying.sub("N", output).splitlines())
+    return all(varying.sub("N", line) in lines for line in expected)
+
+
+def await_lines(dev: Foreground, expected: list[str]) -> None:
+    until(str(expected), lambda: has_lines(dev.output(), expected))
+
+
+def follow(terminal: Terminal, all_steps: list[Step]) -> Foreground | None:
+    """`brewctl dev` keeps running, as in a terminal of its own."""
+    dev = None
+    for step in all_steps:
+        if "brewctl dev" in step.script:
+            variables, _, options = step.script.partition("brewctl dev")
+            dev = terminal.start_dev(f"env {variables} brewctl dev{options}")
+            until("the application", lambda: page(APPLICATION, "/"))
+            continue
+
+        output = terminal.run(step.script)
+        if dev and any(" <- " in line for line in step.expected):
+            await_lines(dev, step.expected)
+        else:
+            assert has_lines(output, step.expected), output
+    return dev
+
+
+@pytest.fixture
+def terminal(logs: Path) -> Iterator[Terminal]:
+    with TemporaryDirectory(prefix="brew-manual-") as name:
+        folder = Path(name)
+        # Postgres may run as another user.
+        folder.chmod(0o711)
+        files = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard"], cwd=ROOT, text=True)
+        for file in files.splitlines():
+            (folder / "clone" / file).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / file, folder / "clone" / file, follow_symlinks=False)
+
+        with Terminal(folder / "clone", install_programs(folder / "bin"), logs) as opened:
+            # The manual's `down --volumes` must not reach a developer's own stack.
+            opened.environment["COMPOSE_PROJECT_NAME"] = "brew-manual-test"
+            yield opened
+
+
+@pytest.mark.parametrize("servers", ["docker", "system"])
+def test_first_event(terminal: Terminal, servers: str) -> None:
+    if servers == "system":
+        terminal.avoid_docker()
+    first_event = steps(README, "Your first event")
+    containers = "docker ps --quiet --filter name=brew-dev-"
+    others = terminal.run(containers)
+
+    dev = follow(terminal, first_event)
+
+    assert dev and dev.output().count("in Docker") == (2 if servers == "docker" else 0)
+    assert dev.press_ctrl_c() == 130
+    assert (dev.survivors(), terminal.run(containers)) == ([], others)
+
+    started = monotonic()
+    follow(terminal, [first_event[1], Step(first_event[2].script.replace("r-1", "r-2"), first_event[2].expected)])
+    terminal.logs.joinpath("second-start.txt").write_text(f"{monotonic() - started:.1f} s to the first event\n")
+    assert page(APPLICATION, "/points/customer-7") == "200 20\n"
+
+
+def test_tutorial(terminal: Terminal) -> None:
+    follow(terminal, steps("docs/outbox/tutorial.md"))
+
+
+def test_example_handler(terminal: Terminal) -> None:
+    terminal.run("cd docs/outbox/handlers")
+    terminal.run(f"export PATH={Path(sys.executable).parent}:$PATH")
+
+    follow(terminal, steps("docs/outbox/receiver.md", "Example handlers"))
+
+    assert terminal.run('psql "$DATABASE_URL" -Atc "table ratings_seen"') == "r-1\n"
+
+
+def test_compose_example(terminal: Terminal) -> None:
+    _build_images, *rest = steps(DEVELOP, "Compose")
+    terminal.callback(terminal.run, "docker compose down --volumes")
+    follow(terminal, rest)
+
+
+@pytest.mark.parametrize(("path", "source"), [(README, "app.py"), (DEVELOP, "test_app.py")], ids=["readme", "develop"])
+def test_excerpts_are_from_the_example(path: str, source: str) -> None:
+    example = [line.strip() for line in (ROOT / "docs/quickstart" / source).read_text().splitlines()]
+    excerpts = re.findall(r"```python\n(.*?)```", (ROOT / path).read_text(), re.DOTALL)
+
+    assert excerpts
+    for excerpt in excerpts:
+        assert "\n".join(line.strip() for line in excerpt.splitlines()) in "\n".join(example), excerpt
+
+
+def test_every_command_of_the_readme_has_a_test() -> None:
+    """CI itself runs the commands under Tests."""
+    tested = [steps(README, heading) for heading in ["Install", "Your first event", "The example shop", "Tests"]]
+    assert [step for section in tested for step in section] == steps(README)
+
+
+@pytest.mark.timeout(3600)
+def test_slow_install(terminal: Terminal) -> None:
+    terminal.run('export CARGO_INSTALL_ROOT="$PWD/installed" PATH="$PWD/installed/bin:$PATH"')
+    follow(terminal, steps(README, "Install") + steps(README, "Your first event"))
+    assert "/installed/bin/" in terminal.run("command -v brewctl")
+
+
+@pytest.mark.timeout(3600)
+def test_slow_compose_example(terminal: Terminal) -> None:
+    terminal.callback(terminal.run, "docker compose down --volumes")
+    follow(terminal, steps(DEVELOP, "Compose"))
+
+
+@pytest.mark.timeout(3600)
+def test_slow_shop_in_compose(terminal: Terminal) -> None:
+    compose, jaeger, _kubernetes = steps(README, "The example shop")
+    terminal.callback(terminal.run, "docker compose down --volumes")
+    follow(terminal, [compose, jaeger])
+
+
+@pytest.mark.timeout(3600)
+def test_slow_shop_in_kubernetes(terminal: Terminal) -> None:
+    *_, kubernetes = steps(README, "The example shop")
+    follow(terminal, [kubernetes])
