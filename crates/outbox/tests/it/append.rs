@@ -134,7 +134,7 @@ async fn outbox_append_waits_until_an_earlier_writer_of_the_same_aggregate_commi
     assert!(waiting.await.unwrap() > id);
 }
 
-/// The writer's role gets only the privileges that docs/outbox/writers.md lists.
+/// The writer's role gets only the privileges that docs/operations/privileges.md lists.
 #[tokio::test]
 async fn writer_with_only_the_documented_privileges_can_append() {
     let database = testkit::database(migrations("shop")).await;

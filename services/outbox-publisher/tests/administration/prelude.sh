@@ -60,7 +60,7 @@ create_site() {
     create_table
 }
 
-# The application's own grants, as docs/outbox/writers.md and consumers.md give them.
+# The application's own grants, as docs/operations/privileges.md gives them.
 grant_writer() {
     sql "grant usage on schema app, $SCHEMA to writer, outsider; grant insert on $TABLE to writer"
     [[ -z $IS_BRIDGED ]] || return 0
