@@ -27,7 +27,7 @@ const MISSING_GRANTS: &str = "
      where not has_table_privilege(to_regclass(name), privilege)";
 
 const CHECKED_OFFSETS: &str = "
-    select topic, partition, greatest(next_offset, gap_end) as checked from inbox_offsets
+    select topic, partition, gap, greatest(next_offset, gap_end) as checked from inbox_offsets
      where (consumer, consumer_group) = ($1, $1)";
 
 /// A failed check.
@@ -162,14 +162,19 @@ async fn check_position(
     let accept = format!(
         "republish the missing events, and then run: brewctl inbox accept-gap --of {consumer} --why REASON"
     );
-    ensure!(status.gaps.is_empty(), problem(status.gaps.join("; "), accept));
+    ensure!(status.gaps.is_empty(), problem(status.gaps.join("; "), &accept));
 
     let group = Group::new(kafka, consumer)?;
     let starts = group.starts(&settings.topics()).await?;
     for row in session.query(CHECKED_OFFSETS, &[]).await? {
         let topic: &str = row.try_get("topic")?;
+        let partition: i32 = row.try_get("partition")?;
+        // The receiver may have recorded a gap since the status was read, which also advances `checked`.
+        if let Some(gap) = row.try_get::<_, Option<&str>>("gap")? {
+            bail!(problem(format!("{topic}/{partition}: {gap}"), accept));
+        }
         ensure!(
-            starts.get(topic, row.try_get("partition")?) <= row.try_get::<_, i64>("checked")?,
+            starts.get(topic, partition) <= row.try_get::<_, i64>("checked")?,
             problem(
                 format!("Kafka has deleted unread records of {topic}"),
                 "start the receiver, which records the gap"
