@@ -50,7 +50,8 @@ test_install() {
 run_example() (
     cargo new --vcs none "$1"
     cd "$1"
-    cp "$checkout/crates/brew-outbox/examples/library.rs" src/main.rs
+    # A new database would also get the events of an earlier run on the same topic.
+    sed "s/library\.loans/$1.loans/" "$checkout/crates/brew-outbox/examples/library.rs" >src/main.rs
     cargo add brew-outbox "${@:2}" --features relay,consumer
     cargo add serde@1 --features derive
     cargo add tokio@1 --features macros,rt-multi-thread
