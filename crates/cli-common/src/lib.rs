@@ -4,6 +4,8 @@
 
 mod compat;
 pub mod findings;
+#[doc(hidden)]
+pub mod internal;
 pub mod interrupt;
 pub mod login;
 pub mod output;

@@ -3,6 +3,7 @@
 use std::{process::ExitCode, time::Duration};
 
 use cli_common::{
+    internal::topic_name,
     output::{line, note},
     profile::kafka_options,
 };
@@ -44,12 +45,6 @@ pub(crate) struct Args {
     /// How long to wait for Kafka to become reachable.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     wait: Duration,
-}
-
-fn topic_name(name: &str) -> Result<String, &'static str> {
-    events::topic::is_name(name)
-        .then(|| name.to_owned())
-        .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
 }
 
 /// Creates the missing topics. Fails if Kafka stays unreachable or rejects a request, or if an existing topic has a

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use anyhow::{Context, anyhow, ensure};
+use cli_common::internal::topic_name;
 use reqwest::Url;
 
 use super::APPLICATION;
@@ -41,7 +42,7 @@ impl Handler {
             Some((consumer, list)) => (consumer, list.split(',').map(str::to_owned).collect()),
             None => (prefix, all_topics.to_vec()),
         };
-        let consumer = name(consumer).map_err(|rule| anyhow!("for the consumer, {rule}"))?;
+        let consumer = topic_name(consumer).map_err(|rule| anyhow!("for the consumer, {rule}"))?;
         for topic in &topics {
             ensure!(all_topics.contains(topic), "add --topic {topic}");
         }
@@ -54,13 +55,6 @@ impl fmt::Display for Handler {
         let origin = self.url.origin().ascii_serialization();
         write!(f, "{}: {} -> {origin}{}", self.consumer, self.topics.join(", "), self.url.path())
     }
-}
-
-/// Checks the name of a topic or a consumer.
-pub(super) fn name(text: &str) -> Result<String, &'static str> {
-    events::topic::is_name(text)
-        .then(|| text.to_owned())
-        .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod workspace;
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
+use cli_common::internal::topic_name;
 use messaging::admin;
 use operations::{
     Database, Pool,
@@ -46,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 )]
 pub struct Args {
     /// A topic that the application writes or reads. Can be repeated.
-    #[arg(long, required_unless_present = "reset", value_parser = handler::name)]
+    #[arg(long, required_unless_present = "reset", value_parser = topic_name)]
     topic: Vec<String>,
     /// Post the events to this URL. By default, the consumer is `app` and gets every topic. Can be repeated.
     #[arg(long, requires = "topic", value_name = "[CONSUMER[:TOPIC,...]=]URL")]
