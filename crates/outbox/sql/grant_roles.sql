@@ -65,7 +65,7 @@ begin
 
     -- 2. Revoke access to the outbox from PUBLIC and from the roles that receive default privileges. If an operator has
     -- explicitly granted access to a writer, that writer must still be able to insert. Such a writer is recognised by
-    -- its column grant `select (id)` (see docs/outbox/writers.md). That grant must be explicit, because default
+    -- its column grant `select (id)` (see docs/operations/privileges.md). That grant must be explicit, because default
     -- privileges never apply to a single column.
     writers := array(
         select acl.grantee
