@@ -55,6 +55,7 @@ def test_each_missing_part_is_named(app: Application) -> None:
     app.start_receiver()
     app.append(1, 1)
     assert "1 unpublished row(s)" in app.run(BRIEFLY, status=1)
+    assert "no consumer is known" not in app.run("brewctl outbox find c1")
 
     app.run("brewctl outbox pause")
     assert "brewctl outbox resume" in app.run(PATIENTLY, status=1)
@@ -141,6 +142,28 @@ def test_consumer_with_its_own_kafka_client_is_awaited(app: Application) -> None
 
     app.append(0, 0)
     assert "is dead-lettered" in app.run(PATIENTLY, status=1)
+
+
+def test_bridged_events_are_awaited_in_cdc_mode(app: Application) -> None:
+    app.sql("create table events (id serial primary key, customer text, payload jsonb)")
+    app.run(f"outbox-publisher bridge --table public.events --key customer --topic '{app.name}' --payload payload")
+    app.run("outbox-publisher setup-cdc")
+    publisher = app.start("outbox-publisher", BREW__SOURCES__DEFAULT__MODE="cdc")
+    app.serve(app.apply)
+    app.start_receiver()
+    until("the stream", lambda: app.sql(f"select active from pg_replication_slots where database = '{app.name}'"))
+    write = "insert into events (customer, payload) select n % 7, to_jsonb(n) from generate_series(1, 50) n"
+
+    app.sql(write)
+    app.run(WAIT)
+    assert len(app.applied()) == 50
+
+    publisher.stop()
+    app.sql(write)
+    assert "50 unpublished row(s)" in app.run(BRIEFLY, status=1)
+
+    app.sql("alter table events disable trigger user")
+    assert "the bridge of public.events is broken" in app.run(PATIENTLY, status=1)
 
 
 def test_connectors_stream_is_awaited(app: Application) -> None:

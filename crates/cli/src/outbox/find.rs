@@ -32,7 +32,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else {
         search.events.iter().for_each(show);
         note(format_args!("found {} event(s)", search.events.len()));
-        if !search.events.is_empty() && search.events.iter().all(|event| event.verdicts.is_empty()) {
+        // A consumer's offsets reveal it, and a new topic has none before its first record.
+        let is_any_published = search.events.iter().any(|event| event.state == "published");
+        if is_any_published && search.events.iter().all(|event| event.verdicts.is_empty()) {
             note("no consumer is known; name a consumer's database with --inbox-url");
         }
         search.searched.iter().for_each(|range| note(format_args!("searched {range}")));
