@@ -269,9 +269,11 @@ test-receiver test-timers test-dev: test-%: $(VENV)/ready
 	    $(PARALLEL) $(PYTEST) dev/system-tests/$* --logs=$(TARGET)/$*-logs --cases='$(CASES)'
 
 # The `slow_` cases build Brew from source, and the last needs a cluster: CASES=slow_
+# They allow themselves an hour, so the last-resort timeout of pytest.ini must not end them earlier.
 test-manual: $(VENV)/ready ## Run the commands of the README, the tutorial and the Compose example from their Markdown
 	@$(BUILD_TESTED)
-	@BREW_BIN=$(TARGET)/debug $(PYTEST) dev/system-tests/manual --logs=$(TARGET)/manual-logs --cases='$(or $(CASES),^(?!slow_))'
+	@BREW_BIN=$(TARGET)/debug $(PYTEST) -o faulthandler_timeout=3900 dev/system-tests/manual \
+	    --logs=$(TARGET)/manual-logs --cases='$(or $(CASES),^(?!slow_))'
 
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
 	@$(BUILD_TESTED)
