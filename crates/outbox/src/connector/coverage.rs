@@ -3,12 +3,19 @@
 //! A **leaf** is a table or partition that stores rows. An **entry** is a catalog row that puts it in the publication.
 //! A catalog row is **settled** if it is older than all unread WAL.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::not_ready;
 use crate::Error;
+
+/// A new owner leaves at least two versions of the publication's row. An undone change adds two more, and the slot
+/// keeps them from being vacuumed.
+const VERSIONS_WITHOUT_UNDONE_CHANGE: RangeInclusive<i64> = 2..=3;
 
 /// The result of `catalog.sql`.
 #[derive(Deserialize)]
@@ -22,6 +29,9 @@ pub(super) struct Catalog {
     pub(super) has_inserts: bool,
     is_settled: bool,
     pub(super) leaves: Vec<Leaf>,
+    /// The number of versions of the publication's row. It is read only for a new owner with the same options.
+    #[serde(skip)]
+    pub(super) row_versions: Option<i64>,
 }
 
 /// Only the name is set if the publication does not exist.
@@ -98,12 +108,20 @@ impl Coverage {
         (name != catalog.publication.name && !catalog.is_settled).then_some(name)
     }
 
+    /// Returns the publication's OID, if it has a new owner and the same options.
+    pub(super) fn reassigned_publication(&self, catalog: &Catalog) -> Option<u32> {
+        let old = &self.publication;
+        let new = &catalog.publication;
+        new.id.filter(|_| old.id == new.id && old.options == new.options && old.owner != new.owner)
+    }
+
     /// Returns the coverage of `catalog`, unless a row can be missing.
     pub(super) fn check(&self, catalog: &Catalog) -> Result<Self, Cause> {
         catalog.require_inserts()?;
         let old = &self.publication;
         let new = &catalog.publication;
-        let has_only_new_owner = old.id == new.id && old.options == new.options && old.owner != new.owner;
+        let has_only_new_owner =
+            catalog.row_versions.is_some_and(|count| VERSIONS_WITHOUT_UNDONE_CHANGE.contains(&count));
         if old != new && !has_only_new_owner && !catalog.is_settled {
             return Err(format!("the publication {} has changed", new.name).into());
         }

@@ -6,6 +6,7 @@ use tokio_postgres::{Client, types::Json};
 
 use super::{
     Definition, EventPosition,
+    capture::publication_versions,
     coverage::{Catalog, Cause, Coverage},
     not_ready,
 };
@@ -72,12 +73,18 @@ impl State {
     }
 
     pub(super) async fn catalog(&self, client: &Client) -> Result<Catalog, Error> {
-        let catalog = self.definition.catalog(client, &self.capture.tables).await?;
-        if catalog.cluster == self.capture.cluster {
-            return Ok(catalog);
+        let mut catalog = self.definition.catalog(client, &self.capture.tables).await?;
+        if catalog.cluster != self.capture.cluster {
+            // In another cluster, the stored OIDs may belong to any table.
+            return self.definition.catalog(client, &[]).await;
         }
-        // In another cluster, the stored OIDs may belong to any table.
-        self.definition.catalog(client, &[]).await
+
+        if let Some(id) =
+            self.capture.coverage.as_ref().and_then(|last| last.reassigned_publication(&catalog))
+        {
+            catalog.row_versions = publication_versions(client, id).await?;
+        }
+        Ok(catalog)
     }
 
     /// Applies an edited connector's file.

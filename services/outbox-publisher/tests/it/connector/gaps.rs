@@ -5,6 +5,7 @@ use testkit::{Server, http_get, until};
 use crate::captured::Captured;
 
 const INSERT: &str = "insert into outbox values (default, 'TOPIC', 'a', '', '0')";
+const CHANGE_OWNER: &str = "alter publication dbz_publication owner to pg_database_owner";
 
 #[tokio::test]
 async fn each_change_that_can_omit_events_stops_the_stream_until_the_gap_is_accepted() {
@@ -57,6 +58,52 @@ async fn each_change_that_can_omit_events_stops_the_stream_until_the_gap_is_acce
             .await,
         4
     );
+}
+
+#[tokio::test]
+async fn new_owner_is_no_gap() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+
+    fixture.execute(CHANGE_OWNER).await;
+    fixture.insert(1, &["a"]).await;
+
+    assert_eq!(fixture.published().await, "a=1");
+}
+
+#[tokio::test]
+async fn new_owner_does_not_hide_a_period_without_inserts() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+
+    for statement in [
+        "alter publication dbz_publication set (publish = 'update')",
+        INSERT,
+        "alter publication dbz_publication set (publish = 'insert, update, delete, truncate')",
+        CHANGE_OWNER,
+        "vacuum full pg_publication",
+    ] {
+        fixture.execute(statement).await;
+    }
+    fixture.insert(1, &["a"]).await;
+
+    assert!(fixture.command("doctor").await.unwrap_err().contains("dbz_publication has changed"));
+    fixture.until_stopped("dbz_publication has changed").await;
+
+    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
+    assert_eq!(fixture.published().await, "a=1");
+}
+
+#[tokio::test]
+async fn new_owner_is_an_ordinary_gap_on_a_server_without_currtid2() {
+    let fixture = Captured::new("alter function currtid2 rename to withheld").await;
+    fixture.published().await;
+
+    fixture.execute(CHANGE_OWNER).await;
+    fixture.insert(1, &["a"]).await;
+
+    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
+    assert_eq!(fixture.published().await, "a=1");
 }
 
 #[tokio::test]
