@@ -45,7 +45,7 @@ different as materialized (
            -- The casts, parentheses, quotes and aliases of a printed expression depend on the Postgres version. A
            -- printed timestamp depends on the session.
            lateral (select array(select regexp_replace(replace(text, (select home::regnamespace || '.' from scope), ''),
-                                                       $re$'[^']*'::timestamp|::[a-z]+| AS "?\w+|[\s()'"]$re$, '', 'g')
+                                                       $re$'[^']*'::timestamp|::[a-z]+| AS "*\w+|[\s()'"]$re$, '', 'g')
                                    from unnest(array[shape, actual_shape, definition, actual_definition]) text)
                            as cleaned) texts
      where case when is_missing then parent not in (select name from compared where kind = 'table' and is_missing)

@@ -41,6 +41,8 @@ async fn migrate_with_the_sql_flag_prints_an_idempotent_script_that_applies_ever
         let database = testkit::database(all[..applied].to_vec()).await;
         let script = run(&database.url, "migrate --sql --name shop").await.unwrap();
         assert!(!script.contains("${"), "Flyway would read a placeholder");
+        let placeholder = script.lines().find(|line| line.contains('?') && !line.starts_with("--"));
+        assert_eq!(placeholder, None, "Knex replaces a question mark, even in a string");
         database.client().await.batch_execute(&script.repeat(2)).await.unwrap();
         assert_eq!(database.number(&format!("select count(*) from {history}")).await, all.len() as i64);
         database::migrate(&database.pool().await, all.clone()).await.unwrap();
