@@ -33,6 +33,9 @@ const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 const DEFAULT_FILTER: &str =
     "info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,pgwire_replication::client::tokio_client=off";
 
+/// `brewctl dev` sets this variable, because a person reads its output even in a file or a CI job.
+pub const PLAIN_LOGS: &str = "BREW_PLAIN_LOGS";
+
 /// Why logging, tracing or metrics cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -207,9 +210,14 @@ fn log_layer<S>() -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
 {
+    let text = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     if std::io::stderr().is_terminal() {
-        return tracing_subscriber::fmt::layer().with_writer(std::io::stderr).boxed();
+        return text.boxed();
     }
+    if variable(PLAIN_LOGS).is_some() {
+        return text.with_ansi(false).boxed();
+    }
+
     let mut json = json_subscriber::layer()
         .with_writer(std::io::stderr)
         .flatten_event(true)

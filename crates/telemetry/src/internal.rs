@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use reqwest::{Response, Url};
 
-pub use crate::repeats::Repeats;
+pub use crate::{init::PLAIN_LOGS, repeats::Repeats};
 
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 

@@ -132,6 +132,17 @@ def test_each_delivery_prints_one_line(app: Application, terminal: Terminal) -> 
     assert TOKEN not in dev.output() + terminal.run("cat .brew/dev.env")
 
 
+def test_warnings_are_plain_text_outside_a_terminal(app: Application, terminal: Terminal) -> None:
+    dev = terminal.start_dev(use_servers(terminal, app))
+
+    app.sql("select outbox_append('a', 'misspelt', '{}')")
+    dev.await_output("misspelt")
+
+    assert " WARN " in dev.output()
+    assert '"level"' not in dev.output()
+    assert "\x1b" not in dev.output()
+
+
 def test_remote_server_needs_consent(terminal: Terminal) -> None:
     terminal.environment["DATABASE_URL"] = "postgres://me:hunter2@db.invalid/app"
     assert "lost to a local Kafka" in terminal.run("brewctl dev --topic ratings --yes", status=1)

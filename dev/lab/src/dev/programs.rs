@@ -75,6 +75,7 @@ impl Programs<'_> {
         command.env("DATABASE_URL", &self.addresses.database.value);
         command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
         command.env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
+        command.env(telemetry::internal::PLAIN_LOGS, "true");
         if std::env::var_os("RUST_LOG").is_none() {
             command.env("RUST_LOG", LOG_FILTER);
         }
