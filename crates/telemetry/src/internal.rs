@@ -7,6 +7,8 @@ use reqwest::{Response, Url};
 pub use crate::{init::PLAIN_LOGS, repeats::Repeats};
 
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+const START_CHARS: usize = 200;
+const END_CHARS: usize = 100;
 
 /// Reads a body until it ends or reaches the size limit.
 pub async fn read_limited(response: &mut Response) -> Vec<u8> {
@@ -22,9 +24,27 @@ pub async fn read_limited(response: &mut Response) -> Vec<u8> {
     body
 }
 
-/// Removes the token and the query of `url`, because an error page can quote the request.
+/// Quotes the start and the end of a body from [`read_limited`], because some frameworks put an error's cause last.
 #[must_use]
-pub fn redact(body: &[u8], url: &Url, token: Option<&str>) -> String {
+pub fn excerpt(body: &[u8], url: &Url, token: Option<&str>) -> String {
+    let text = redact(body, url, token);
+    let text = text.trim();
+    if body.len() >= MAX_RESPONSE_BYTES {
+        // The size limit may have cut a secret, which `redact` would not recognize.
+        return format!("{text:.START_CHARS$} ...");
+    }
+
+    let length = text.chars().count();
+    if length <= START_CHARS + END_CHARS {
+        return text.to_owned();
+    }
+
+    let end: String = text.chars().skip(length - END_CHARS).collect();
+    format!("{text:.START_CHARS$} ... {end}")
+}
+
+/// Removes the token and the query of `url`, because an error page can quote the request.
+fn redact(body: &[u8], url: &Url, token: Option<&str>) -> String {
     let text = String::from_utf8_lossy(body).into_owned();
     let mut secrets = [url.query(), token].map(Option::unwrap_or_default);
     // The longer secret can contain the shorter one.
@@ -57,6 +77,26 @@ mod tests {
         let mut response = client.get(url).send().await.unwrap();
         assert_eq!(read_limited(&mut response).await, b"");
         server.join().unwrap();
+    }
+
+    #[test]
+    fn excerpt_keeps_both_ends_of_a_long_body() {
+        let url = "http://localhost/events".parse().unwrap();
+        let body = format!("insert {} - no such table, token abc\n", "é".repeat(500));
+
+        let quoted = excerpt(body.as_bytes(), &url, Some("abc"));
+
+        assert!(quoted.starts_with("insert é") && quoted.ends_with("no such table, token ..."), "{quoted}");
+        assert_eq!(quoted.replace(" ... ", "").chars().count(), 300);
+        assert_eq!(excerpt(b" out of milk\n", &url, None), "out of milk");
+    }
+
+    #[test]
+    fn excerpt_omits_the_end_of_a_body_at_the_size_limit() {
+        let url = "http://localhost/events".parse().unwrap();
+        let body = "x".repeat(MAX_RESPONSE_BYTES) + "Bearer ab";
+
+        assert_eq!(excerpt(body.as_bytes(), &url, Some("abc")), "x".repeat(200) + " ...");
     }
 
     #[test]

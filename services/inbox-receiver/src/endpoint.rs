@@ -10,7 +10,7 @@ use reqwest::{
     redirect::Policy,
 };
 use secrecy::{ExposeSecret, SecretString};
-use telemetry::internal::{read_limited, redact};
+use telemetry::internal::{excerpt, read_limited};
 
 use crate::{
     rules::retry::{Answer, Outcome},
@@ -18,7 +18,6 @@ use crate::{
 };
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
-const REASON_CHARS: usize = 200;
 
 enum Token {
     None,
@@ -144,6 +143,6 @@ fn classify(response: &Response) -> Outcome {
 async fn describe(mut response: Response, token: Option<&SecretString>) -> String {
     // A connection can be used again only after its response is read.
     let body = read_limited(&mut response).await;
-    let text = redact(&body, response.url(), token.map(ExposeSecret::expose_secret));
-    format!("the handler answered {}: {:.REASON_CHARS$}", response.status(), text.trim())
+    let text = excerpt(&body, response.url(), token.map(ExposeSecret::expose_secret));
+    format!("the handler answered {}: {text}", response.status())
 }

@@ -7,7 +7,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect::Policy};
 use serde::de::IgnoredAny;
 use serde_json::json;
-use telemetry::internal::{read_limited, redact};
+use telemetry::internal::{excerpt, read_limited};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -25,7 +25,6 @@ const MAX_REFUSALS: u32 = 25;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Some frameworks commit after they have responded. The receiver allows less time than this.
 const COMMIT_WAIT: Duration = Duration::from_secs(5);
-const BODY_CHARS: usize = 300;
 
 pub(super) struct Handler {
     client: Client,
@@ -135,9 +134,9 @@ impl Handler {
 
     async fn show_body(&self, mut response: Response) {
         let body = read_limited(&mut response).await;
-        let body = redact(&body, &self.url, Some(&self.token));
-        if !body.trim().is_empty() {
-            note(format_args!("  {:.BODY_CHARS$}", printable(body.trim())));
+        let body = excerpt(&body, &self.url, Some(&self.token));
+        if !body.is_empty() {
+            note(format_args!("  {}", printable(&body)));
         }
     }
 
