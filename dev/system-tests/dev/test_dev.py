@@ -113,6 +113,23 @@ def test_command_gets_a_plain_url_and_sets_the_exit_code(app: Application, termi
     assert app.sql("select count(*) from public.inbox_consumers") == 0
 
 
+def test_schema_is_shared_with_the_applications_migration(terminal: Terminal) -> None:
+    assert "--schema" in terminal.run("brewctl dev --topic ratings --schema 'tenant_*'", status=2)
+    dev = terminal.start_dev("brewctl dev --topic ratings --schema events --handler http://127.0.0.1:1")
+    psql = 'psql "$DATABASE_URL" -Atq -v ON_ERROR_STOP=1'
+    script = "DATABASE_URL='postgres://localhost/app?schema=events' outbox-publisher migrate --sql --inbox --name app"
+
+    terminal.run(f". .brew/dev.env; {script} | {psql} --single-transaction")
+    terminal.run("brewctl outbox wait")
+    terminal.run(f"""{psql} -c "select events.outbox_append('ann', 'ratings', '1')" """)
+
+    dev.await_output("app <- ratings ann")
+    assert terminal.run(f"""{psql} -c "select schemaname from pg_tables where tablename = 'outbox'" """) == "events\n"
+    assert "found 1 event(s)" in terminal.run("brewctl outbox find ann")
+    terminal.run("outbox-publisher doctor; brewctl outbox status; brewctl dlq list; brewctl inbox pause")
+    assert "app: is paused" in terminal.run("brewctl outbox wait", status=1)
+
+
 def test_each_delivery_prints_one_line(app: Application, terminal: Terminal) -> None:
     statuses = {b"a1": 500, b"b\x1b\n1": 422}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))

@@ -55,6 +55,9 @@ pub struct Args {
     /// Post up to N events per request, as inbox-receiver --batch does.
     #[arg(long, requires = "handler", value_name = "N")]
     batch: Option<usize>,
+    /// Keep the outbox and the inbox in this schema, as ?schema= in a database URL does.
+    #[arg(long, requires = "topic", value_parser = schema_name)]
+    schema: Option<String>,
     /// First delete the data of the servers that this command has started. Without --topic, do only that.
     #[arg(long)]
     reset: bool,
@@ -64,6 +67,11 @@ pub struct Args {
     /// The application, after `--`. Brew stops when it exits, with the same exit code.
     #[arg(last = true, requires = "topic")]
     command: Vec<OsString>,
+}
+
+fn schema_name(text: &str) -> anyhow::Result<String> {
+    ensure!(!text.is_empty() && !text.contains('*'), "must name one schema");
+    Ok(text.to_owned())
 }
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -85,7 +93,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 
     // A server's start is never cancelled, because the server could then be running without a record of it.
-    let result = match servers::start(&workspace, &given, &stop).await {
+    let result = match servers::start(&workspace, &given, args.schema.as_deref(), &stop).await {
         Ok(addresses) => {
             let serving = serve(&args, &handlers, &addresses, &workspace, &mut children);
             stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::from(INTERRUPTED)))

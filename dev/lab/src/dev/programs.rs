@@ -98,7 +98,7 @@ impl Programs<'_> {
     }
 }
 
-fn plain_url(url: &str) -> String {
+pub(super) fn plain_url(url: &str) -> String {
     let keep_plain = |list: &str, separator| {
         let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
         list.split(separator).filter(is_plain).collect::<Vec<_>>().join(separator)

@@ -103,19 +103,23 @@ fn is_local(host: &str) -> bool {
 pub(super) async fn start(
     workspace: &Workspace,
     given: &Given,
+    schema: Option<&str>,
     stop: &CancellationToken,
 ) -> anyhow::Result<Addresses> {
     let has_docker = (given.database.is_none() || given.brokers.is_none()) && own::has_docker().await;
 
     ensure_not_stopped(stop)?;
-    let database = match &given.database {
+    let mut database = match &given.database {
         Some(url) => Address::given("postgres", "DATABASE_URL", url),
         None => {
             let port = workspace.previous_port("DATABASE_URL");
             let server = own::start_postgres(&workspace.profile, has_docker, port).await?;
-            Address::own("postgres", create_database(&server.address).await?, &server.description)
+            Address::own("postgres", create_database(&server.address, schema).await?, &server.description)
         }
     };
+    if let Some(schema) = schema {
+        database.value = ConnectionString::with_schema(&database.value, schema).context("--schema")?;
+    }
 
     ensure_not_stopped(stop)?;
     let brokers = match &given.brokers {
@@ -134,10 +138,18 @@ pub(super) async fn start(
 }
 
 /// Returns the database's URL with the scheme `postgresql`, because SQLAlchemy refuses `postgres`.
-async fn create_database(server: &str) -> anyhow::Result<String> {
+async fn create_database(server: &str, schema: Option<&str>) -> anyhow::Result<String> {
     let client = operations::connect(server).await?;
     if client.query("select from pg_database where datname = $1", &[&APPLICATION]).await?.is_empty() {
         client.batch_execute(&format!("create database {APPLICATION}")).await?;
+    }
+
+    if let Some(schema) = schema {
+        // Every command then finds Brew's tables with the plain URL. The application's new tables stay in `public`.
+        let quoted: String = client.query_one("select quote_ident($1)", &[&schema]).await?.try_get(0)?;
+        client
+            .batch_execute(&format!("alter database {APPLICATION} set search_path = public, {quoted}"))
+            .await?;
     }
     Ok(operations::database_url(server, APPLICATION)?.replacen("postgres:", "postgresql:", 1))
 }

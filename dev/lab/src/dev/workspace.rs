@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use cli_common::profile::{Profile, state_root};
 use uuid::Uuid;
 
-use super::servers::Addresses;
+use super::{programs::plain_url, servers::Addresses};
 use crate::local::own;
 
 pub(super) const TOKEN: &str = "BREW__HANDLER__TOKEN";
@@ -88,8 +88,9 @@ impl Workspace {
         let given_token = self.given(TOKEN);
         let own_token =
             self.previous(TOKEN).map_or_else(|| Uuid::new_v4().simple().to_string(), str::to_owned);
+        let own_url = addresses.database.if_own().map(plain_url);
         let variables = [
-            ("DATABASE_URL", addresses.database.if_own()),
+            ("DATABASE_URL", own_url.as_deref()),
             ("KAFKA_BROKERS", addresses.brokers.if_own()),
             ("CONSUMER_NAME", Some(consumer)),
             (CONSOLE_URL, Some(console_url)),
