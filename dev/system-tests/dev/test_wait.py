@@ -90,6 +90,21 @@ def test_unseen_consumer_is_never_taken_for_finished(app: Application) -> None:
     assert "cannot read inbox_waiting" in app.run(f"{WAIT} --url {url}", status=1)
 
 
+def test_outbox_in_another_schema_is_never_overlooked(app: Application) -> None:
+    app.start_receiver()
+    app.environment["DATABASE_URL"] = f"{app.url}?schema=events"
+    app.run("outbox-publisher migrate")
+    app.sql(f"select events.outbox_append('a', '{app.name}', '1')")
+    app.environment["DATABASE_URL"] = app.url
+
+    for search_path in ["public", "public, events"]:
+        app.sql(f"alter database {app.name} set search_path = {search_path}")
+        assert "(schemas: events, public)" in app.run(PATIENTLY, status=1)
+
+    assert "1 unpublished row(s)" in app.run(f"{BRIEFLY} --url {app.url}?schema=*", status=1)
+    app.run(f"{WAIT} --url {app.url}?schema=public")
+
+
 def test_stuck_event_is_reported_with_the_handlers_answer(app: Application) -> None:
     statuses = {b"a1": 500}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))

@@ -2,12 +2,14 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use cli_common::output::{line, note, printable};
+use database::ConnectionString;
 use operations::internal::Outstanding;
+use outbox::shared::{Schemas, matching_schemas, outbox_outside_search_path};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::PipelineSelector;
+use super::{OutboxSelector, PipelineSelector};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A check may outlast --timeout by this much, so that the last one can still report a cause.
@@ -24,6 +26,9 @@ pub(crate) struct Args {
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
+    let choice = timeout(CHECK_TIMEOUT, require_schema(&args.selector.outboxes)).await;
+    choice.context("Postgres does not answer")??;
+
     let databases = args.selector.all().await?;
     let kafka = args.selector.outboxes.target.kafka(databases.is_shop())?;
     let mut outstanding = Outstanding::new(&databases, &kafka)?;
@@ -47,4 +52,23 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The application may write to an outbox that the URL does not reach. The wait would then succeed too early.
+async fn require_schema(selector: &OutboxSelector) -> anyhow::Result<()> {
+    let databases = selector.all().await?;
+    let [database] = databases.all() else { return Ok(()) };
+    if database.url.parse::<ConnectionString>()?.get("schema").is_some() {
+        return Ok(());
+    }
+
+    let client = database.open().await?;
+    let schemas = matching_schemas(&client, "*", Schemas::WithOutbox).await?;
+    ensure!(
+        schemas.len() <= 1 && outbox_outside_search_path(&client).await?.is_none(),
+        "the database URL does not reach every outbox (schemas: {}); add ?schema=* for all or ?schema=NAME for \
+         one, or start `brewctl dev` with --reset --schema NAME",
+        printable(&schemas.join(", "))
+    );
+    Ok(())
 }
