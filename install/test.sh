@@ -41,7 +41,11 @@ test_archive() {
 }
 
 test_install() {
-    cargo install --debug --locked --git "file://$checkout" --rev "$revision" brewctl --features programs --root installed
+    # Cargo assumes that its git checkouts never change, and would reuse another commit's build of Brew's crates.
+    # It keeps separate builds for each wrapper's path.
+    ln -s "$(command -v env)" "$work/env"
+    RUSTC_WORKSPACE_WRAPPER=$work/env \
+        cargo install --debug --locked --git "file://$checkout" --rev "$revision" brewctl --features programs --root installed
     publish_and_demo install "$work/installed/bin"
 }
 
