@@ -200,8 +200,10 @@ async fn subscription_to_all_tables_prevents_the_handover() {
     let name = format!("{}_copy", fixture.database.name());
     fixture.execute(&format!("select pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     let subscriber = testkit::database(Vec::new()).await;
+    // The server connects to itself. In a container, its own port differs from the one in the URL.
+    let port = subscriber.number("select current_setting('port')::bigint").await;
     let subscribe = format!(
-        "create subscription {name} connection '{}' publication everything with (connect = false);
+        "create subscription {name} connection '{}?port={port}' publication everything with (connect = false);
          alter subscription {name} enable",
         fixture.database.url
     );
