@@ -153,7 +153,8 @@ fn record_span(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender,
         event_id: record.header(header::EVENT_ID).unwrap_or_default(),
     };
     let send = spans::Send { message, created: &created, sender, waited: None, error: None };
-    spans::send(&send, started);
+    let event_type = record.header(header::EVENT_TYPE).or_else(|| record.header(header::CLOUDEVENTS_TYPE));
+    telemetry::internal::record_send(&send, event_type.unwrap_or_default(), started);
 }
 
 fn build_record<'a>(

@@ -11,7 +11,7 @@ use opentelemetry::{
     KeyValue,
     metrics::{Counter, Gauge, Histogram},
 };
-use telemetry::{catalogue, context, metrics, spans};
+use telemetry::{catalogue, context, internal::record_event_type, metrics, spans};
 use tracing::{Instrument, Span};
 
 use crate::ApplyError;
@@ -128,6 +128,7 @@ pub fn start_span(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
         event_id: &event_id,
     };
     let span = spans::process(group, message, &envelope.trace);
+    record_event_type(&span, &envelope.event_type);
     envelope.trace = context::of(&span);
     span
 }

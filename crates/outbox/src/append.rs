@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use events::{OutboxId, topic};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, Statement};
 use serde_json::Value as Json;
-use telemetry::{context, spans};
+use telemetry::{context, internal::record_event_type, spans};
 use tracing::{Instrument, Span};
 use uuid::Uuid;
 
@@ -78,6 +78,7 @@ pub async fn append_already_locked(
         if spans::enabled() {
             let span =
                 spans::create(&event.topic, &event.aggregate_id, &event_id.to_string(), &event.headers);
+            record_event_type(&span, &event.event_type);
             event.headers.extend(context::of(&span));
             spans.push(span);
         }

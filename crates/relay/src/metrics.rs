@@ -104,7 +104,7 @@ impl BatchMetrics {
                 )),
                 error: ack.is_none().then(|| unsent_reason(position, rows, outcome)),
             };
-            spans::send(&send, started);
+            telemetry::internal::record_send(&send, row.event_type, started);
         }
     }
 

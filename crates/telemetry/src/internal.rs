@@ -1,10 +1,10 @@
-//! Helpers for error messages. Only Brew's own crates may use this module.
+//! Items that only Brew's own crates use. They can change in any release.
 
 use std::cmp::Reverse;
 
 use reqwest::{Response, Url};
 
-pub use crate::{init::PLAIN_LOGS, repeats::Repeats};
+pub use crate::{event_type::record_event_type, init::PLAIN_LOGS, repeats::Repeats, send_span::record_send};
 
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 const START_CHARS: usize = 200;

@@ -4,6 +4,7 @@
 pub mod catalogue;
 mod compat;
 pub mod context;
+mod event_type;
 mod export;
 mod init;
 #[doc(hidden)]
@@ -13,6 +14,7 @@ pub mod metrics;
 pub mod proxy;
 mod repeats;
 pub mod rpc;
+mod send_span;
 pub mod spans;
 
 pub use init::{Error, Guard, flush_spans, init, init_traces, init_traces_to};

@@ -1,28 +1,24 @@
 //! The spans of an event's trace. Names and attributes follow OpenTelemetry's semantic conventions 1.44, whose
 //! messaging part is not yet stable. Spans are created only for traces that are exported.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-    time::SystemTime,
-};
+use std::{collections::BTreeMap, sync::OnceLock};
 
-use opentelemetry::{
-    KeyValue, StringValue, Value,
-    trace::{Link, Span as _, SpanKind, Status, TraceContextExt, Tracer},
-};
+use opentelemetry::trace::TraceContextExt;
 use opentelemetry_sdk::trace::SdkTracer;
 use tracing::{Span, field::Empty};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-pub use crate::compat::on;
 use crate::context;
+pub use crate::{
+    compat::{on, send},
+    send_span::{Send, Sender},
+};
 
 /// The `tracing` target of all exported spans.
 pub const TARGET: &str = "brew";
 
 /// The tracer that creates exported spans. It is set only if this process exports spans.
-static TRACER: OnceLock<SdkTracer> = OnceLock::new();
+pub(crate) static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 /// Enables span export through `tracer`. Only the first call has an effect.
 pub(crate) fn set_tracer(tracer: SdkTracer) {
@@ -180,44 +176,6 @@ pub fn failed(span: &Span, kind: &str) {
     span.record("otel.status_code", "ERROR");
 }
 
-/// The producer's client id and broker address, which all records of a batch share.
-#[derive(Debug, Clone)]
-pub struct Sender {
-    client_id: StringValue,
-    host: StringValue,
-    port: i64,
-}
-
-impl Sender {
-    /// Describes a producer for its spans. `broker` is the first bootstrap server, as `host:port`.
-    #[must_use]
-    pub fn new(client_id: &str, broker: &str) -> Self {
-        let (host, port) = broker.rsplit_once(':').unwrap_or((broker, "9092"));
-        Self { client_id: shared(client_id), host: shared(host), port: port.parse().unwrap_or(9092) }
-    }
-}
-
-/// Returns a reference-counted string, which is cheap to clone.
-fn shared(text: &str) -> StringValue {
-    Arc::<str>::from(text).into()
-}
-
-/// One attempt to send a record.
-#[derive(Debug, Clone, Copy)]
-pub struct Send<'a> {
-    /// The record's position and identity.
-    pub message: Message<'a>,
-    /// The row's headers, which carry the context of the span in which the event was written (see [`create`]).
-    pub created: &'a BTreeMap<String, String>,
-    /// The producer and its broker.
-    pub sender: &'a Sender,
-    /// The outbox row's age in milliseconds, and the number of this send attempt, starting at 1. It is `None` if the
-    /// record does not come from an outbox row.
-    pub waited: Option<(i64, i64)>,
-    /// The reason why the record was not acknowledged. It must come from a small, fixed set of values.
-    pub error: Option<&'static str>,
-}
-
 /// Whether tracing is enabled and the headers in `carrier` belong to a sampled trace. This reads only the flags at the
 /// end of `traceparent`, and does not validate the rest.
 #[must_use]
@@ -228,54 +186,6 @@ pub fn sampled(carrier: &BTreeMap<String, String>) -> bool {
 /// Whether `traceparent` has the W3C sampled flag, which is the lowest bit of its last hexadecimal digit.
 fn has_sampled_flag(traceparent: &str) -> bool {
     traceparent.chars().next_back().and_then(|digit| digit.to_digit(16)).is_some_and(|flags| flags & 1 == 1)
-}
-
-/// Records the span for an attempt to send a record, from `began` until now. Call it only for a [`sampled`] trace.
-pub fn send(send: &Send<'_>, began: SystemTime) {
-    let Some(tracer) = TRACER.get() else { return };
-    let parent = context::extract(send.created);
-    let created = parent.span().span_context().clone();
-    if !created.is_valid() {
-        return;
-    }
-    let builder = tracer
-        .span_builder(format!("send {}", send.message.topic))
-        .with_kind(SpanKind::Client)
-        .with_start_time(began)
-        .with_links(vec![Link::with_context(created)])
-        .with_attributes(attributes(send));
-    let mut span = tracer.build_with_context(builder, &parent);
-    if let Some(error) = send.error {
-        span.set_status(Status::error(error));
-    }
-    span.end();
-}
-
-fn attributes(send: &Send<'_>) -> Vec<KeyValue> {
-    let Send { message, sender, .. } = send;
-    let text = |value: &str| Value::String(StringValue::from(value.to_owned()));
-    let mut attributes = Vec::with_capacity(14);
-    attributes.extend([
-        KeyValue::new("messaging.system", "kafka"),
-        KeyValue::new("messaging.operation.name", "send"),
-        KeyValue::new("messaging.operation.type", "send"),
-        KeyValue::new("messaging.destination.name", text(message.topic)),
-        KeyValue::new("messaging.message.id", text(message.event_id)),
-        KeyValue::new("messaging.kafka.message.key", text(message.key)),
-        KeyValue::new("messaging.client.id", sender.client_id.clone()),
-        KeyValue::new("server.address", sender.host.clone()),
-        KeyValue::new("server.port", sender.port),
-    ]);
-    if let Some((wait_ms, attempt)) = send.waited {
-        attributes.push(KeyValue::new("brew.outbox.wait_ms", wait_ms));
-        attributes.push(KeyValue::new("brew.outbox.attempt", attempt));
-    }
-    if let (Some(partition), Some(offset)) = (message.partition, message.offset) {
-        attributes.push(KeyValue::new("messaging.destination.partition.id", text(&partition.to_string())));
-        attributes.push(KeyValue::new("messaging.kafka.offset", offset));
-    }
-    attributes.extend(send.error.map(|error| KeyValue::new("error.type", error)));
-    attributes
 }
 
 #[cfg(test)]

@@ -109,6 +109,9 @@ async fn consumed_event_produces_the_expected_spans() {
     let [send] = send.as_slice() else { panic!("{send:#?}") };
     assert_eq!((send.parent_span_id, &send.span_kind), (create.span_context.span_id(), &SpanKind::Client));
     assert!(send.links.iter().any(|link| link.span_context.span_id() == create.span_context.span_id()));
+    for span in [create, send] {
+        assert_eq!(attributes(span)["cloudevents.event_type"], "stock.reserved");
+    }
     let found = attributes(send);
     assert_eq!(found["brew.outbox.attempt"], "1");
     assert!(found.contains_key("messaging.kafka.offset") && found.contains_key("brew.outbox.wait_ms"));
@@ -162,6 +165,7 @@ fn assert_process_attributes(found: &BTreeMap<&str, String>, topic: &str, order:
         ("messaging.destination.name", topic),
         ("messaging.message.id", &order.headers[header::EVENT_ID]),
         ("messaging.kafka.message.key", "order-1"),
+        ("cloudevents.event_type", "order.created"),
         ("brew.message.duplicate", "false"),
     ] {
         assert_eq!(found.get(key).map(String::as_str), Some(value), "{key}");
@@ -225,6 +229,7 @@ async fn dead_letter_is_sent_in_the_trace_of_the_failed_record() {
     let [dead_letter] = spans.as_slice() else { panic!("{spans:#?}") };
     assert_eq!(dead_letter.name, format!("send {}.inventory-service.dlq", inventory.topic));
     assert_eq!((dead_letter.parent_span_id, &dead_letter.span_kind), (created.span, &SpanKind::Client));
+    assert_eq!(attributes(dead_letter)["cloudevents.event_type"], "order.created");
     assert_documented(dead_letter);
 }
 
