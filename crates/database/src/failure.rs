@@ -1,6 +1,8 @@
 //! Classifies database errors as retryable or permanent.
 
-use sea_orm::{DbErr, RuntimeErr, sqlx};
+use std::borrow::Cow;
+
+use sea_orm::{DbErr, RuntimeErr};
 
 /// The class of a database error, which determines whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,17 +20,15 @@ pub enum Failure {
 /// Classifies `error`, by its SQLSTATE if it has one.
 #[must_use]
 pub fn failure(error: &DbErr) -> Failure {
-    let runtime = match error {
-        DbErr::Exec(runtime) | DbErr::Query(runtime) | DbErr::Conn(runtime) => runtime,
-        _ => return Failure::Unavailable,
-    };
-    let RuntimeErr::SqlxError(driver) = runtime else {
-        return Failure::Unavailable;
-    };
-    match driver.as_ref() {
-        sqlx::Error::Database(server) => by_sqlstate(server.code().as_deref().unwrap_or_default()),
-        _ => Failure::Unavailable,
-    }
+    sqlstate(error).map_or(Failure::Unavailable, |code| by_sqlstate(&code))
+}
+
+/// Returns `None` unless Postgres has reported the error.
+#[must_use]
+pub fn sqlstate(error: &DbErr) -> Option<Cow<'_, str>> {
+    let (DbErr::Exec(runtime) | DbErr::Query(runtime) | DbErr::Conn(runtime)) = error else { return None };
+    let RuntimeErr::SqlxError(driver) = runtime else { return None };
+    driver.as_database_error()?.code()
 }
 
 /// Classifies a SQLSTATE code. See <https://www.postgresql.org/docs/current/errcodes-appendix.html> for the list.

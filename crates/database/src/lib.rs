@@ -13,6 +13,7 @@ pub mod internal;
 mod migrate;
 mod primary;
 pub mod session;
+mod traced;
 
 use std::{collections::BTreeMap, pin::Pin, time::Duration};
 

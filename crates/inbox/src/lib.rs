@@ -33,10 +33,9 @@ mod waiting;
 use std::collections::BTreeSet;
 
 pub use database::Decider;
-use database::Migration;
+use database::{Migration, internal::TracedStatement};
 use events::{Envelope, Place};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement};
-use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::text::Escapes;
@@ -260,8 +259,7 @@ async fn insert(
     let statement =
         Statement::from_sql_and_values(DbBackend::Postgres, include_str!("../sql/accept.sql"), values);
 
-    let span = telemetry::spans::statement("INSERT", "processed_outbox_ids");
-    let rows = tx.query_all_raw(statement).instrument(span).await?;
+    let rows = tx.query_all_raw(statement).traced("INSERT", "processed_outbox_ids").await?;
     rows.iter()
         .map(|row| {
             Ok((row.try_get("", "outbox_id")?, row.try_get("", "source")?, row.try_get("", "event_id")?))

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use database::internal::TracedStatement;
 use events::{OutboxId, topic};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, Statement};
 use serde_json::Value as Json;
 use telemetry::{context, internal::record_event_type, spans};
-use tracing::{Instrument, Span};
+use tracing::Span;
 use uuid::Uuid;
 
 use crate::{Error, MAX_PAYLOAD_BYTES};
@@ -98,9 +99,8 @@ pub async fn append_already_locked(
     let values: [sea_orm::Value; 6] = [aggregates, topics, types, payloads, headers, event_ids.into()];
     let statement =
         Statement::from_sql_and_values(DbBackend::Postgres, include_str!("../sql/append.sql"), values);
-    let insert =
-        spans.first().map_or_else(Span::none, |span| span.in_scope(|| spans::statement("INSERT", "outbox")));
-    let rows = tx.query_all_raw(statement).instrument(insert).await?;
+    let parent = spans.first().cloned().unwrap_or_else(Span::none);
+    let rows = parent.in_scope(|| tx.query_all_raw(statement).traced("INSERT", "outbox")).await?;
     rows.iter().map(|row| Ok(OutboxId(row.try_get_by_index(0)?))).collect()
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use messaging::ApplyError;
-use sea_orm::{DbErr, RuntimeErr};
+use sea_orm::DbErr;
 
 /// The reason why a handler did not apply an event. The `?` operator converts a database error into this type. After a
 /// constraint violation or invalid data, the event becomes a dead letter. After any other database error, the event is
@@ -27,10 +27,7 @@ impl Failure {
 
 impl From<DbErr> for Failure {
     fn from(error: DbErr) -> Self {
-        if let DbErr::Exec(RuntimeErr::SqlxError(driver)) | DbErr::Query(RuntimeErr::SqlxError(driver)) =
-            &error
-            && driver.as_database_error().and_then(|server| server.code()).as_deref() == Some("25P02")
-        {
+        if database::internal::sqlstate(&error).as_deref() == Some("25P02") {
             return Self::dead_letter("the handler ignored a database error, which aborted its transaction");
         }
         match database::failure(&error) {

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use database::internal::TracedStatement;
 use events::{OrderId, ReservedLine, Sku};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, SqlErr, Value};
-use telemetry::spans;
-use tracing::Instrument;
 
 use crate::domain::{Reservation, Reservations, Status};
 
@@ -38,11 +37,7 @@ select * from unnest($1::text[], $2::text[], $3::integer[])";
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Reservations, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
     let mut found = Reservations::new();
-    for row in tx
-        .query_all_raw(statement(LOCK, [ids.into()]))
-        .instrument(spans::statement("SELECT", "reservations"))
-        .await?
-    {
+    for row in tx.query_all_raw(statement(LOCK, [ids.into()])).traced("SELECT", "reservations").await? {
         let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
         let status: String = row.try_get("", "status")?;
         let status = Status::parse(&status)
@@ -54,10 +49,8 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) ->
         return Ok(found);
     }
     let ids: Vec<String> = found.keys().map(ToString::to_string).collect();
-    for row in tx
-        .query_all_raw(statement(FIND_LINES, [ids.into()]))
-        .instrument(spans::statement("SELECT", "reservation_lines"))
-        .await?
+    for row in
+        tx.query_all_raw(statement(FIND_LINES, [ids.into()])).traced("SELECT", "reservation_lines").await?
     {
         let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
         if let Some(reservation) = found.get_mut(&order_id) {
@@ -80,12 +73,10 @@ pub(crate) async fn save(
     let (known, new): (Vec<&Reservation>, Vec<&Reservation>) =
         after.values().filter(changed).partition(|now| before.contains_key(&now.order_id));
     if !known.is_empty() {
-        let update = spans::statement("UPDATE", "reservations");
-        tx.execute_raw(statement(SAVE, columns(&known))).instrument(update).await?;
+        tx.execute_raw(statement(SAVE, columns(&known))).traced("UPDATE", "reservations").await?;
     }
     if !new.is_empty() {
-        let insert = spans::statement("INSERT", "reservations");
-        match tx.execute_raw(statement(INSERT, columns(&new))).instrument(insert).await {
+        match tx.execute_raw(statement(INSERT, columns(&new))).traced("INSERT", "reservations").await {
             Ok(_) => {}
             // Catching the unique violation is cheaper than ON CONFLICT DO NOTHING, which looks up each row before
             // inserting it.
@@ -106,9 +97,8 @@ pub(crate) async fn save(
         }
     }
     if !order_ids.is_empty() {
-        let insert = spans::statement("INSERT", "reservation_lines");
         tx.execute_raw(statement(SAVE_LINES, [order_ids.into(), skus.into(), quantities.into()]))
-            .instrument(insert)
+            .traced("INSERT", "reservation_lines")
             .await?;
     }
     Ok(true)

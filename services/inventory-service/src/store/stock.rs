@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use database::internal::TracedStatement;
 use events::Sku;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
-use telemetry::spans;
-use tracing::Instrument;
 
 use crate::domain::Levels;
 
@@ -56,10 +55,7 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Resu
 
 async fn levels(tx: &DatabaseTransaction, sql: &str, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
     let skus: Vec<String> = skus.iter().map(|sku| sku.0.clone()).collect();
-    let rows = tx
-        .query_all_raw(statement(sql, [skus.into()]))
-        .instrument(spans::statement("SELECT", "stock"))
-        .await?;
+    let rows = tx.query_all_raw(statement(sql, [skus.into()])).traced("SELECT", "stock").await?;
     rows.iter().map(|row| Ok((Sku(row.try_get("", "sku")?), row.try_get("", "available")?))).collect()
 }
 
@@ -73,8 +69,5 @@ pub(crate) async fn set(tx: &DatabaseTransaction, before: &Levels, after: &Level
     if skus.is_empty() {
         return Ok(());
     }
-    tx.execute_raw(statement(SET, [skus.into(), levels.into()]))
-        .instrument(spans::statement("UPDATE", "stock"))
-        .await
-        .map(drop)
+    tx.execute_raw(statement(SET, [skus.into(), levels.into()])).traced("UPDATE", "stock").await.map(drop)
 }

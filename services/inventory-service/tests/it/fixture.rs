@@ -60,6 +60,16 @@ impl Inventory {
         testkit::send(&testkit::kafka(), batch).await;
     }
 
+    /// A sequence counts the attempts, because a rollback does not reset it.
+    pub(crate) async fn fail_first_reservation(&self, message: &str) {
+        let trigger = format!(
+            "create sequence attempts;
+             create function fail() returns trigger language plpgsql as $$ begin raise '{message}'; end $$;
+             create trigger fail before insert on reservations when (nextval('attempts') = 1) execute function fail()"
+        );
+        self.database.execute(&trigger).await;
+    }
+
     pub(crate) async fn available(&self, sku: &str) -> i64 {
         self.database.number(&format!("select available from stock where sku = '{sku}'")).await
     }

@@ -9,7 +9,7 @@ mod fixture;
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use events::header;
-use opentelemetry::trace::{SpanId, SpanKind, TraceId};
+use opentelemetry::trace::{SpanId, SpanKind, Status, TraceId};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SpanData};
 use uuid::Uuid;
 
@@ -231,6 +231,27 @@ async fn dead_letter_is_sent_in_the_trace_of_the_failed_record() {
     assert_eq!((dead_letter.parent_span_id, &dead_letter.span_kind), (created.span, &SpanKind::Client));
     assert_eq!(attributes(dead_letter)["cloudevents.event_type"], "order.created");
     assert_documented(dead_letter);
+}
+
+#[tokio::test]
+async fn failed_statement_has_its_sqlstate_but_not_its_message() {
+    LazyLock::force(&SPANS);
+    let inventory = Inventory::new().await;
+    inventory.fail_first_reservation("the shelf has collapsed").await;
+    let (order, created) = traced(1, "01");
+
+    inventory.send(&[order]).await;
+    assert_eq!(inventory.consume("a").await, (1, 0, 0));
+
+    let spans = of_trace(created.trace);
+    let inserts = named(&spans, "INSERT reservations");
+    let [failed, retried] = inserts.as_slice() else { panic!("{inserts:#?}") };
+    assert!(matches!(failed.status, Status::Error { .. }), "{failed:#?}");
+    assert_eq!(attributes(failed)["db.response.status_code"], "P0001");
+    assert_eq!(attributes(failed)["error.type"], "P0001");
+    assert_eq!(retried.status, Status::Unset);
+    assert!(!format!("{spans:?}").contains("collapsed"), "{spans:#?}");
+    spans.iter().for_each(assert_documented);
 }
 
 /// Only server spans and consumer spans may be the root of a trace.

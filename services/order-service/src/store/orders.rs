@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use database::internal::TracedStatement;
 use events::{CancelReason, OrderId, OrderLine, Sku};
 use sea_orm::{QueryOrder, QuerySelect, TransactionTrait, entity::prelude::*};
-use telemetry::spans;
 use time::OffsetDateTime;
-use tracing::Instrument;
 
 use crate::domain::{Order, OrderStatus, PaymentAnswer, PricedOrder, Saga, StockAnswer};
 
@@ -95,8 +94,7 @@ pub(crate) async fn insert(
 });
     let fingerprints: Vec<Vec<u8>> = orders.iter().map(|placing| placing.fingerprint.clone()).collect();
     let values = [rows.collect::<Json>().into(), fingerprints.into(), answer_timeout.as_secs_f64().into()];
-    let inserted =
-        tx.query_all_raw(statement(INSERT, values)).instrument(spans::statement("INSERT", "orders")).await?;
+    let inserted = tx.query_all_raw(statement(INSERT, values)).traced("INSERT", "orders").await?;
     inserted
         .iter()
         .map(|row| {

@@ -3,10 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use database::internal::TracedStatement;
 use events::{CancelReason, OrderId};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
-use telemetry::spans;
-use tracing::Instrument;
 use uuid::Uuid;
 
 use super::statement;
@@ -75,10 +74,7 @@ pub(crate) async fn lock(
     orders: BTreeSet<OrderId>,
 ) -> Result<BTreeMap<OrderId, Locked>, DbErr> {
     let ids: Vec<i64> = orders.into_iter().map(|id| id.0).collect();
-    let rows = tx
-        .query_all_raw(statement(LOCK, [ids.into()]))
-        .instrument(spans::statement("SELECT", "orders"))
-        .await?;
+    let rows = tx.query_all_raw(statement(LOCK, [ids.into()])).traced("SELECT", "orders").await?;
     rows.iter().map(read_locked).collect()
 }
 
@@ -117,7 +113,7 @@ pub(crate) async fn save(tx: &DatabaseTransaction, sagas: Vec<&Saga>) -> Result<
         .collect();
     let values: [Value; 6] =
         [ids.into(), statuses.into(), stocks.into(), payments.into(), versions.into(), reasons.into()];
-    tx.execute_raw(statement(SAVE, values)).instrument(spans::statement("UPDATE", "orders")).await.map(drop)
+    tx.execute_raw(statement(SAVE, values)).traced("UPDATE", "orders").await.map(drop)
 }
 
 /// Inserts the transitions into `order_history`.
@@ -134,10 +130,7 @@ pub(crate) async fn insert_history(tx: &DatabaseTransaction, rows: &[HistoryRow<
         rows.iter().map(|one| one.event_id.map(|id| id.to_string()).unwrap_or_default()).collect();
     let values: [Value; 6] =
         [orders.into(), versions.into(), from.into(), to.into(), causes.into(), events.into()];
-    tx.execute_raw(statement(INSERT_HISTORY, values))
-        .instrument(spans::statement("INSERT", "order_history"))
-        .await
-        .map(drop)
+    tx.execute_raw(statement(INSERT_HISTORY, values)).traced("INSERT", "order_history").await.map(drop)
 }
 
 fn read_locked(row: &QueryResult) -> Result<(OrderId, Locked), DbErr> {

@@ -5,12 +5,11 @@ use std::{
     time::Duration,
 };
 
+use database::internal::TracedStatement;
 use events::OrderId;
 use recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use serde_json::{Value as Json, json};
-use telemetry::spans;
-use tracing::Instrument;
 use uuid::Uuid;
 
 use crate::domain::{Operation, Payment};
@@ -163,19 +162,14 @@ pub(crate) async fn insert(tx: &DatabaseTransaction, calls: &[NewCall]) -> Resul
     if calls.is_empty() {
         return Ok(());
     }
-    tx.execute_raw(statement(INSERT, [json!(calls).into()]))
-        .instrument(spans::statement("INSERT", "gateway_calls"))
-        .await
-        .map(drop)
+    tx.execute_raw(statement(INSERT, [json!(calls).into()])).traced("INSERT", "gateway_calls").await.map(drop)
 }
 
 /// Deletes the authorization call of each order in `orders`, if the call has never been attempted. Returns the affected
 /// orders.
 pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> Result<Vec<OrderId>, DbErr> {
-    let rows = tx
-        .query_all_raw(statement(WITHDRAW, [orders.into()]))
-        .instrument(spans::statement("DELETE", "gateway_calls"))
-        .await?;
+    let rows =
+        tx.query_all_raw(statement(WITHDRAW, [orders.into()])).traced("DELETE", "gateway_calls").await?;
     rows.iter().map(|row| parse_id(&row.try_get::<String>("", "order_id")?)).collect()
 }
 
@@ -241,10 +235,7 @@ pub(crate) async fn oldest_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
 
 /// Marks calls as done. Returns the keys of the calls that were still pending.
 pub(crate) async fn finish(tx: &DatabaseTransaction, keys: Vec<String>) -> Result<BTreeSet<String>, DbErr> {
-    let rows = tx
-        .query_all_raw(statement(FINISH, [keys.into()]))
-        .instrument(spans::statement("UPDATE", "gateway_calls"))
-        .await?;
+    let rows = tx.query_all_raw(statement(FINISH, [keys.into()])).traced("UPDATE", "gateway_calls").await?;
     rows.iter().map(|row| row.try_get("", "idempotency_key")).collect()
 }
 

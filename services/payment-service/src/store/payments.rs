@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use database::internal::TracedStatement;
 use events::{OrderCreated, OrderId};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
 use serde_json::{Value as Json, json};
-use telemetry::spans;
-use tracing::Instrument;
 
 use crate::domain::{Payment, Status};
 
@@ -38,10 +37,7 @@ pub(crate) type Payments = BTreeMap<OrderId, Payment>;
 /// deadlocks.
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Payments, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
-    let rows = tx
-        .query_all_raw(statement(LOCK, [ids.into()]))
-        .instrument(spans::statement("SELECT", "payments"))
-        .await?;
+    let rows = tx.query_all_raw(statement(LOCK, [ids.into()])).traced("SELECT", "payments").await?;
     rows.iter().map(payment).map(|payment| payment.map(|one| (one.order_id, one))).collect()
 }
 
@@ -60,9 +56,7 @@ pub(crate) async fn save(tx: &DatabaseTransaction, before: &Payments, after: &Pa
     for (operation, sql, payments) in [("UPDATE", UPDATE, changed), ("INSERT", INSERT, new)] {
         if !payments.is_empty() {
             let rows: Json = payments.into_iter().map(row).collect();
-            tx.execute_raw(statement(sql, [rows.into()]))
-                .instrument(spans::statement(operation, "payments"))
-                .await?;
+            tx.execute_raw(statement(sql, [rows.into()])).traced(operation, "payments").await?;
         }
     }
     Ok(())
