@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     Ack, Error, KafkaOptions, Producer, Received, Record,
-    processing::count_retry,
+    processing::{count_retry, trace_id_of},
     verbatim::{Omissions, Verbatim},
 };
 
@@ -126,7 +126,8 @@ impl DeadLetters {
         unwritten.retain(|(record, reason)| {
             let Some((Some(ack), topic)) = acks.next() else { return true };
             let record = R::borrow(record);
-            tracing::warn!(place = %record.place(), reason, "record sent to the dead-letter topic");
+            let trace_id = trace_id_of(record);
+            tracing::warn!(place = %record.place(), trace_id, reason, "record sent to the dead-letter topic");
             record_span(record, topic, *ack, &sender, started);
             false
         });

@@ -3,7 +3,7 @@
 pub use crate::{
     consumer::{manual::ManualMember, tracking::gap_of},
     headers::Exact,
-    processing::{count_retry, report_gaps, start_span},
+    processing::{count_retry, report_gaps, start_span, trace_id_of},
     reader::{has_records, peek},
     redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},

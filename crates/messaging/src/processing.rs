@@ -2,19 +2,21 @@
 //! in the event's own trace.
 
 use std::{
+    cell::Cell,
     sync::LazyLock,
     time::{Duration, Instant},
 };
 
-use events::{Envelope, Place};
+use events::{Envelope, Place, header};
 use opentelemetry::{
     KeyValue,
     metrics::{Counter, Gauge, Histogram},
+    trace::TraceId,
 };
 use telemetry::{catalogue, context, internal::record_event_type, metrics, spans};
 use tracing::{Instrument, Span};
 
-use crate::ApplyError;
+use crate::{ApplyError, Received};
 
 static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_EVENTS));
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
@@ -25,6 +27,26 @@ static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&ca
 /// driver would wait indefinitely for an unreachable server. The limit is well below `max.poll.interval.ms` (five
 /// minutes), because a consumer that exceeds that interval loses its partitions.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
+
+tokio::task_local! {
+    /// Passes a batch's trace id to the loop that logs its failure, because the released [`ApplyError`] cannot hold it.
+    /// The loop cannot use the batch's first record, which the handler may ignore.
+    static BATCH_TRACE: Cell<Option<String>>;
+}
+
+/// The result of an attempt to apply a batch.
+pub(crate) struct Attempt<T> {
+    pub(crate) result: T,
+    /// The trace of the first event that the attempt processed.
+    pub(crate) trace_id: Option<String>,
+}
+
+impl<T> Attempt<T> {
+    pub(crate) async fn run(apply: impl Future<Output = T>) -> Self {
+        let attempt = async { Self { result: apply.await, trace_id: BATCH_TRACE.with(Cell::take) } };
+        BATCH_TRACE.scope(Cell::default(), attempt).await
+    }
+}
 
 /// One attempt to apply a batch.
 pub struct Processing {
@@ -39,11 +61,16 @@ impl Processing {
     /// traced as a child of the new span.
     #[must_use]
     pub fn of<'a>(group: &'static str, events: impl Iterator<Item = (&'a mut Envelope, &'a Place)>) -> Self {
-        let spans = if spans::enabled() {
-            events.map(|(envelope, place)| start_span(group, envelope, place)).collect()
-        } else {
-            Vec::new()
-        };
+        let mut spans = Vec::new();
+        let mut first_trace = None;
+        for (envelope, place) in events {
+            if spans::enabled() {
+                spans.push(start_span(group, envelope, place));
+            }
+            first_trace = first_trace.or_else(|| trace_id(envelope.trace.get(header::TRACEPARENT)?));
+        }
+
+        let _outside_the_loop = BATCH_TRACE.try_with(|trace| trace.set(first_trace));
         Self { group, started: Instant::now(), spans }
     }
 
@@ -105,6 +132,16 @@ impl Processing {
         }
         count_retry(self.group, reason);
     }
+}
+
+/// Returns the id of the trace that `record` belongs to, for a log line.
+#[must_use]
+pub fn trace_id_of(record: &Received) -> Option<String> {
+    trace_id(record.header(header::TRACEPARENT)?)
+}
+
+fn trace_id(traceparent: &str) -> Option<String> {
+    TraceId::from_hex(traceparent.split('-').nth(1)?).ok().map(|id| id.to_string())
 }
 
 /// Increments the retry counter of `group`.

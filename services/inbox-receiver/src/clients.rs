@@ -10,7 +10,7 @@ use futures::future::join_all;
 use inbox::internal::reason_ending;
 use messaging::{
     Ack, DeadLetters, Group,
-    internal::{count_retry, start_span},
+    internal::{count_retry, start_span, trace_id_of},
 };
 use opentelemetry::{KeyValue, metrics::Histogram};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
@@ -77,6 +77,7 @@ impl Clients {
             if let Some(times) = self.failures.count("batch") {
                 tracing::warn!(
                     events,
+                    trace_id = trace_id_of(&event.record),
                     why = answer.text,
                     times,
                     "failed to deliver a batch; retrying its events"
@@ -88,8 +89,9 @@ impl Clients {
             if let Some(times) = self.failures.count(reason) {
                 let event_id = event.id.map(tracing::field::display);
                 let place = event.record.place();
+                let trace_id = trace_id_of(&event.record);
                 tracing::warn!(
-                    %place, event_id, key = event.key, why = answer.text, times,
+                    %place, event_id, trace_id, key = event.key, why = answer.text, times,
                     "failed to deliver an event; retrying"
                 );
             }

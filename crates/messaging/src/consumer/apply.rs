@@ -4,7 +4,11 @@ use std::{fmt::Display, future::Future, sync::Arc};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{DeadLetters, Error, HeldBack, Offsets, Received, processing::APPLY_TIMEOUT, verbatim::Verbatim};
+use crate::{
+    DeadLetters, Error, HeldBack, Offsets, Received,
+    processing::{APPLY_TIMEOUT, Attempt},
+    verbatim::Verbatim,
+};
 
 use super::{Progress, Step, backoff, source::Source};
 
@@ -102,7 +106,9 @@ where
         }
         let started = tokio::time::Instant::now();
         let steps = io.source.steps_past(part.iter().map(|(_, record)| *record), records);
-        match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect(), steps.clone()).await {
+        let events = part.iter().map(|(item, _)| Arc::clone(item)).collect();
+        let Attempt { result, trace_id } = Attempt::run(Box::pin(apply(events, steps.clone()))).await;
+        match result {
             Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
             Ok(Progress::Applied(held)) => {
                 io.source.stepped(&steps);
@@ -116,7 +122,7 @@ where
                     part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
                 parts.extend([rest, first]);
                 let delay = delays.next().unwrap_or_default();
-                tracing::warn!(%error, records = part.len(), ?delay, "failed to apply the batch; retrying");
+                tracing::warn!(%error, trace_id, records = part.len(), ?delay, "failed to apply the batch; retrying");
                 if io.source.wait(delay, io.shutdown).await? {
                     return Ok(Applied::Stopped);
                 }

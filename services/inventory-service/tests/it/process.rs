@@ -2,6 +2,7 @@
 
 use std::os::unix::process::ExitStatusExt;
 
+use events::header;
 use inventory_service::migrations;
 use testkit::run_to_end;
 
@@ -41,6 +42,35 @@ async fn each_event_takes_effect_once_despite_a_crash_before_the_offset_commit()
     assert_eq!(printed.lines().filter(|line| line.starts_with("DUP ")).count() as i64, applied);
     assert_eq!(inventory.available("latte").await, before - 30);
     assert_eq!(inventory.effects().await, (30, 30, 30));
+}
+
+#[tokio::test]
+async fn failed_batch_is_logged_with_the_trace_of_an_event_that_it_processed() {
+    let inventory = Inventory::new().await;
+    inventory.fail_first_reservation("the shelf has collapsed").await;
+    let trace_id = "7".repeat(32);
+    // With the seeded bug below, the handler ignores this outbox id.
+    let ignored = order(1, &[("latte", 1)]).with(header::OUTBOX_ID, "5");
+    let failing =
+        order(1, &[("latte", 1)]).with(header::TRACEPARENT, &format!("00-{trace_id}-b7ad6b7169203331-01"));
+    inventory.send(&[ignored, failing]).await;
+
+    let brokers = testkit::kafka().brokers;
+    let settings = [
+        ("BREW__DATABASE__URL", inventory.database.url.as_str()),
+        ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__CONSUMER__GROUP", &inventory.topic),
+        ("BREW__CONSUMER__TOPICS", &inventory.topic),
+        ("BREW_SEEDED_BUG", "swallows-events"),
+        ("RUST_LOG", "warn"),
+    ];
+    let run = run_to_end(PROGRAM, &["--exit-when-idle"], &settings).await;
+
+    let log = String::from_utf8(run.stderr).unwrap();
+    let failure = log.lines().find(|line| line.contains("the shelf has collapsed")).expect(&log);
+    let failure: serde_json::Value = serde_json::from_str(failure).unwrap();
+    assert_eq!(failure["trace_id"], trace_id, "{failure}");
 }
 
 #[tokio::test]
