@@ -129,8 +129,7 @@ pub fn init_traces_to(
     service: &'static str,
 ) -> Result<(), Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
-    let provider = SdkTracerProvider::builder()
-        .with_resource(resource(service))
+    let provider = provider_builder(resource(service))
         .with_sampler(Sampler::ParentBased(Box::new(Sampler::AlwaysOn)))
         .with_simple_exporter(exporter)
         .build();
@@ -154,8 +153,17 @@ fn subscribe(filter: EnvFilter, provider: &SdkTracerProvider) -> Result<(), Erro
     Ok(())
 }
 
+fn provider_builder(resource: Resource) -> trace::TracerProviderBuilder {
+    let builder = SdkTracerProvider::builder().with_resource(resource);
+    // Each log line would become an event of its span, and an error message can quote a customer's data.
+    match variable("OTEL_SPAN_EVENT_COUNT_LIMIT") {
+        Some(_) => builder,
+        None => builder.with_max_events_per_span(0),
+    }
+}
+
 fn provider(resource: Resource) -> Result<SdkTracerProvider, Error> {
-    let provider = SdkTracerProvider::builder().with_resource(resource);
+    let provider = provider_builder(resource);
     let provider = match exporter()? {
         Some(exporter) => {
             // The standard `OTEL_*` variables choose the sampler. The default is parent-based.
@@ -180,7 +188,7 @@ where
         .with_target(false)
         .with_threads(false)
         .with_tracked_inactivity(false)
-        // A log line becomes an event of its span, but does not mark the span as failed.
+        // A log line's `error` field must not mark its span as failed.
         .with_error_events_to_status(false)
         .with_error_events_to_exceptions(false)
         .with_error_fields_to_exceptions(false)

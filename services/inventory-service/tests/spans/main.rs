@@ -254,6 +254,21 @@ async fn failed_statement_has_its_sqlstate_but_not_its_message() {
     spans.iter().for_each(assert_documented);
 }
 
+#[test]
+fn log_line_is_not_copied_into_its_span() {
+    LazyLock::force(&SPANS);
+    let (order, created) = traced(1, "01");
+    let span = telemetry::spans::step("logs");
+    telemetry::context::set_parent(&span, &header::trace(|name| order.headers.get(name).map(String::as_str)));
+
+    span.in_scope(|| tracing::warn!(error = "no latte for Ada", "failed"));
+    drop(span);
+
+    let spans = of_trace(created.trace);
+    assert_eq!(spans.len(), 1);
+    assert!(!format!("{spans:?}").contains("Ada"), "{spans:#?}");
+}
+
 /// Only server spans and consumer spans may be the root of a trace.
 #[tokio::test]
 async fn background_polling_starts_no_traces() {
