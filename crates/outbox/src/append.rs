@@ -68,9 +68,26 @@ pub async fn append_already_locked(
     tx: &DatabaseTransaction,
     events: Vec<NewEvent>,
 ) -> Result<Vec<OutboxId>, Error> {
+    Ok(append_with_spans(tx, events).await?.ids)
+}
+
+/// The result of [`append_with_spans`], in the order of its events.
+#[derive(Default)]
+pub struct Appended {
+    ids: Vec<OutboxId>,
+    /// The events' `create` spans. The list is empty unless spans are exported.
+    pub spans: Vec<Span>,
+}
+
+/// Does the work of [`append_already_locked`], and lets the caller add attributes to the events' spans.
+///
+/// # Errors
+/// Returns the same errors as [`append_already_locked`].
+pub async fn append_with_spans(tx: &DatabaseTransaction, events: Vec<NewEvent>) -> Result<Appended, Error> {
     if events.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Appended::default());
     }
+
     let mut columns: [Vec<String>; 5] = Default::default();
     let event_ids: Vec<Uuid> = events.iter().map(|_| Uuid::new_v4()).collect();
     let mut spans: Vec<Span> = Vec::new();
@@ -95,13 +112,16 @@ pub async fn append_already_locked(
         payloads.push(payload);
         headers.push(serde_json::to_string(&event.headers)?);
     }
+
     let [aggregates, topics, types, payloads, headers] = columns.map(Into::into);
     let values: [sea_orm::Value; 6] = [aggregates, topics, types, payloads, headers, event_ids.into()];
     let statement =
         Statement::from_sql_and_values(DbBackend::Postgres, include_str!("../sql/append.sql"), values);
     let parent = spans.first().cloned().unwrap_or_else(Span::none);
     let rows = parent.in_scope(|| tx.query_all_raw(statement).traced("INSERT", "outbox")).await?;
-    rows.iter().map(|row| Ok(OutboxId(row.try_get_by_index(0)?))).collect()
+
+    let ids = rows.iter().map(|row| row.try_get_by_index(0).map(OutboxId)).collect::<Result<_, _>>()?;
+    Ok(Appended { ids, spans })
 }
 
 /// Checks `event` against the rules of the SQL function `outbox_append`, and against the size limits that consumers

@@ -5,6 +5,7 @@ pub use crate::{
     admin::finding::{Finding, Level},
     admin::kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics},
     admin::parked::reroute,
+    append::{Appended, append_with_spans},
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
     cdc::mode::stays_polling,

@@ -116,6 +116,8 @@ pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, 
         messaging.message.id = event_id,
         messaging.kafka.message.key = key,
         messaging.message.conversation_id = key,
+        brew.order.status = Empty,
+        brew.order.cancel_reason = Empty,
     );
     let current = Span::current().context().span().span_context().clone();
     // Link to the current span if it belongs to another trace. For example, a cancellation event joins the trace of the

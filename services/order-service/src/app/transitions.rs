@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use events::OrderId;
+use events::{Event, OrderId};
 use opentelemetry::{
     KeyValue,
     metrics::{Counter, Histogram},
 };
 use sea_orm::DatabaseTransaction;
 use telemetry::{catalogue, metrics};
+use tracing::Span;
 use uuid::Uuid;
 
 use crate::{
@@ -46,6 +47,7 @@ pub(super) async fn save_transitions(
         .map(|one| &one.saga)
         .collect();
     sagas::save(tx, changed).await?;
+
     let mut history = Vec::new();
     let mut events = Vec::new();
     for one in transitions {
@@ -57,8 +59,20 @@ pub(super) async fn save_transitions(
     }
     sagas::insert_history(tx, &history).await?;
     record_metrics(&history, before);
-    brew_outbox::append_already_locked(tx, events).await?;
+
+    let appended = outbox::internal::append_with_spans(tx, events).await?;
+    for (span, row) in appended.spans.iter().zip(&history) {
+        record_status(span, row.step);
+    }
     Ok(())
+}
+
+/// The event's `create` span is in the order's own trace, whereas a statement's span serves the whole batch.
+fn record_status(create_span: &Span, step: &Step) {
+    create_span.record("brew.order.status", step.to.as_str());
+    if let Event::OrderCancelled(cancelled) = &step.event {
+        create_span.record("brew.order.cancel_reason", cancelled.reason.as_str());
+    }
 }
 
 /// Records two metrics: the number of status changes, and how long each order took to reach a final status. This runs
