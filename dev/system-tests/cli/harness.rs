@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use testkit::TestDatabase;
 use tokio::{
     process::Command,
     sync::{Mutex, MutexGuard},
@@ -36,6 +37,10 @@ impl Lab {
         let mut lab = Self::new("lab");
         lab.shop_lock = Some(lock);
         lab
+    }
+
+    pub(crate) fn shop_database(&self, name: &str) -> TestDatabase {
+        TestDatabase { url: operations::database_url(&self.database, name).unwrap() }
     }
 
     /// Runs a command that must succeed, and returns its standard output.

@@ -1,9 +1,14 @@
 //! Checks in a real Jaeger that all spans of an order form one trace. The checks are skipped if no Jaeger is running.
 
-use std::{collections::BTreeSet, process::Stdio, time::Instant};
+use std::{
+    collections::BTreeSet,
+    process::Stdio,
+    time::{Instant, UNIX_EPOCH},
+};
 
 use proto::order::v1::{OrderLine, PlaceOrderRequest, order_service_client::OrderServiceClient};
-use serde_json::Value;
+use serde_json::{Value, json};
+use testkit::until;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
@@ -37,6 +42,8 @@ async fn each_order_is_one_trace_in_jaeger() {
     let traced = Traced { started: Instant::now(), ..traced };
     the_demo_passes_on_a_running_shop(&traced).await;
     an_order_placed_during_a_kafka_outage_is_one_trace(&traced).await;
+    let traced = Traced { started: Instant::now(), ..traced };
+    a_tag_finds_cancelled_orders_that_shared_a_batch(&traced).await;
 }
 
 impl Traced<'_> {
@@ -57,6 +64,24 @@ impl Traced<'_> {
         let found: Value = serde_json::from_str(&stdout).unwrap();
         assert_eq!(found["traces"].as_array().unwrap().len(), 1);
         found["traces"][0]["spans"].as_array().unwrap().clone()
+    }
+
+    /// Searches Jaeger by tag, and returns the ids of the orders in the traces that it finds.
+    async fn orders_cancelled_for(&self, reason: &str) -> BTreeSet<String> {
+        let start = (UNIX_EPOCH.elapsed().unwrap() - self.started.elapsed()).as_micros().to_string();
+        let tags = json!({"brew.order.status": "cancelled", "brew.order.cancel_reason": reason}).to_string();
+        let query = [("service", "order-service"), ("tags", &tags), ("start", &start), ("limit", "100")];
+        let url = reqwest::Url::parse_with_params(&format!("{}/api/traces", self.jaeger), query).unwrap();
+        let client = telemetry::proxy::client_for(&self.jaeger).build().unwrap();
+        let found: Value = client.get(url).send().await.unwrap().json().await.unwrap();
+
+        let spans =
+            found["data"].as_array().unwrap().iter().flat_map(|trace| trace["spans"].as_array().unwrap());
+        spans
+            .flat_map(|span| span["tags"].as_array().unwrap())
+            .filter(|tag| tag["key"] == "messaging.kafka.message.key")
+            .map(|tag| tag["value"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     /// Starts the whole shop. Returns its process and the address of order-service.
@@ -90,6 +115,8 @@ async fn the_demo_prints_a_whole_trace(traced: &Traced<'_>) {
     let stdout = traced.brew("trace-demo latte").await;
     assert!(stdout.contains("waits in the outbox") && stdout.contains("waits in Kafka"), "{stdout}");
     assert!(stdout.contains("order-1: ") && stdout.contains(", 6 services, "), "{stdout}");
+    assert!(stdout.contains("send order.created") && stdout.contains("\noutcome: completed\n"), "{stdout}");
+    assert!(stdout.lines().all(|line| line.chars().count() <= 100 && !line.contains('…')), "{stdout}");
     assert!(
         stdout.trim_end().lines().last().unwrap().starts_with(&format!("{}/trace/", traced.jaeger)),
         "{stdout}"
@@ -164,6 +191,49 @@ async fn an_order_placed_during_a_kafka_outage_is_one_trace(traced: &Traced<'_>)
     traced.brew("local reset").await;
 }
 
+/// A lock on order-service's inbox makes the answers to many orders arrive in one batch.
+async fn a_tag_finds_cancelled_orders_that_shared_a_batch(traced: &Traced<'_>) {
+    for step in ["local up", "lab db-init", "topics"] {
+        traced.brew(step).await;
+    }
+    let (shop, address) = traced.shop(&[]).await;
+    let orders = traced.lab.shop_database("order_service");
+    let lock = orders.client().await;
+    lock.batch_execute("begin; lock processed_outbox_ids in share mode").await.unwrap();
+
+    let place = async |order: &str| {
+        traced.brew(&format!("order place {order} --order-service {address}")).await.trim().to_owned()
+    };
+    let mut out_of_stock = BTreeSet::new();
+    let mut declined = BTreeSet::new();
+    for _ in 0..10 {
+        out_of_stock.insert(place("panettone=9").await);
+        declined.insert(place("latte --token tok_declined").await);
+    }
+    for name in ["inventory_service", "payment_service"] {
+        let database = traced.lab.shop_database(name);
+        let published = "select count(published_at) from outbox";
+        until("the answers", async || (database.number(published).await == 20).then_some(())).await;
+    }
+    lock.batch_execute("rollback").await.unwrap();
+    stop_shop(traced, shop).await;
+
+    for (reason, expected) in [("out_of_stock", out_of_stock), ("payment_declined", declined)] {
+        let batches = format!(
+            "select count(distinct xmin::text) from order_history where to_status = 'cancelled'
+                and order_id in (select id from orders where cancel_reason = '{reason}')"
+        );
+        assert!(orders.number(&batches).await < 10, "{reason}: no orders shared a batch");
+        until(reason, async || (traced.orders_cancelled_for(reason).await == expected).then_some(())).await;
+
+        let since = traced.started.elapsed().as_millis();
+        let story =
+            traced.brew(&format!("trace {} --check --since {since}ms", expected.last().unwrap())).await;
+        assert!(story.contains(&format!("\noutcome: cancelled ({reason})\n")), "{story}");
+    }
+    traced.brew("local reset").await;
+}
+
 /// Places an order with an invalid `traceparent` header, and returns its id.
 async fn place_with_malformed_context(address: &str) -> String {
     let mut client = OrderServiceClient::connect(address.to_owned()).await.unwrap();
@@ -202,6 +272,11 @@ fn assert_spans(order_id: &str, spans: &[Value]) {
         }
         assert_documented(span);
         let tags = tags.as_object().unwrap();
+        assert_eq!(
+            tags.contains_key("cloudevents.event_type"),
+            tags.contains_key("messaging.system"),
+            "{span:#}"
+        );
         for key in DEPRECATED_ATTRIBUTES {
             assert!(!tags.contains_key(key), "{name}: {key}");
         }

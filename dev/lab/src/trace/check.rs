@@ -129,6 +129,19 @@ mod tests {
     }
 
     #[test]
+    fn outcome_ignores_a_status_that_was_never_published() {
+        let mut trace = complete_trace();
+        assert_eq!(trace.outcome(), None);
+
+        trace.spans[1].tags.insert("brew.order.status".to_owned(), "confirmed".into());
+        let mut rolled_back = span("6", "1", "order-service", "create brew.orders.v1");
+        rolled_back.tags.insert("messaging.message.id".to_owned(), "another event".into());
+        rolled_back.tags.insert("brew.order.status".to_owned(), "cancelled".into());
+        trace.spans.push(rolled_back);
+        assert_eq!(trace.outcome().as_deref(), Some("confirmed"));
+    }
+
+    #[test]
     fn trace_check_reports_an_order_with_no_trace_or_with_two_traces() {
         assert!(problems(&[])[0].contains("no trace"));
         assert!(problems(&[complete_trace(), complete_trace()])[0].contains("found 2"));

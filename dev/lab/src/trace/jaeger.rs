@@ -58,11 +58,35 @@ impl Trace {
         }
         children
     }
+
+    /// Returns the order's last published status, such as `cancelled (out_of_stock)`. A status whose event was never
+    /// sent or processed does not count, because its transaction may have rolled back.
+    pub(crate) fn outcome(&self) -> Option<String> {
+        let delivered = self.spans.iter().filter(|span| span.is("send") || span.is("process"));
+        let committed: BTreeSet<&str> = delivered.filter_map(Span::event).collect();
+        let is_committed = |span: &&Span| span.event().is_some_and(|event| committed.contains(event));
+
+        self.spans.iter().rev().filter(is_committed).find_map(|span| {
+            let status = span.text("brew.order.status")?;
+            Some(
+                span.cancel_reason()
+                    .map_or_else(|| status.to_owned(), |reason| format!("{status} ({reason})")),
+            )
+        })
+    }
 }
 
 impl Span {
     pub(crate) fn text(&self, tag: &str) -> Option<&str> {
         self.tags.get(tag)?.as_str()
+    }
+
+    pub(crate) fn error(&self) -> Option<&str> {
+        self.text("error.type")
+    }
+
+    pub(crate) fn cancel_reason(&self) -> Option<&str> {
+        self.text("brew.order.cancel_reason")
     }
 
     pub(crate) fn end_us(&self) -> u64 {

@@ -15,7 +15,7 @@ use std::{
 use anyhow::bail;
 use serde_json::{Value as Json, json};
 
-use crate::output::{line, note, verdict};
+use crate::output::{line, note, printable, verdict};
 
 pub use demo::{DemoArgs, demo};
 pub use jaeger::Jaeger;
@@ -116,6 +116,7 @@ async fn fetch_traces(args: &Args) -> anyhow::Result<(Vec<Trace>, Vec<String>)> 
 
 fn show(trace: &Trace, args: &Args) {
     waterfall::lines(trace, args.statements).into_iter().for_each(line);
+
     let services: BTreeSet<&str> = trace.spans.iter().map(|span| span.service.as_str()).collect();
     let statements = trace.spans.iter().filter(|span| span.is_statement()).count();
     let (begin, end) = waterfall::range(trace);
@@ -126,6 +127,10 @@ fn show(trace: &Trace, args: &Args) {
         waterfall::ms(end - begin),
         services.len(),
         trace.spans.len(),
+    ));
+    line(format_args!(
+        "outcome: {}",
+        printable(trace.outcome().as_deref().unwrap_or("not in the trace yet"))
     ));
     line(args.jaeger.link(&trace.id));
 }

@@ -2,46 +2,92 @@
 
 use std::collections::BTreeMap;
 
-use crate::output::verdict;
+use crate::output::{printable, verdict};
 
 use super::jaeger::{Span, Trace};
 
-/// The width of the timeline, in characters.
-const BAR: usize = 32;
+/// The width of a line, in characters. The timeline gets the columns that the text leaves free.
+const WIDTH: usize = 100;
+const MIN_TIMELINE: usize = 10;
+const MAX_TIMELINE: usize = 32;
+const MAX_SERVICE: usize = 20;
 
 /// One line of the waterfall.
 struct Row {
     service: String,
+    indent: String,
     text: String,
     start_us: u64,
     took_us: u64,
-    /// False if the row shows a span. True if it shows how long an event waited in the outbox or in Kafka.
-    waits: bool,
-    failed: bool,
+    kind: Kind,
 }
 
-/// Returns a header line, and one line for each span and each wait. Spans of SQL statements are included only if
+#[derive(PartialEq)]
+enum Kind {
+    Span,
+    FailedSpan,
+    /// The time that an event spent in the outbox or in Kafka.
+    Wait,
+}
+
+/// The widths of the columns, in characters.
+struct Columns {
+    service: usize,
+    text: usize,
+    number: usize,
+    timeline: usize,
+}
+
+impl Columns {
+    fn fit(rows: &[Row], whole_us: u64) -> Self {
+        const SEPARATORS: usize = 5;
+        let longest_service = rows.iter().map(|row| width(&row.service)).max().unwrap_or(0);
+        let longest_text = rows.iter().map(|row| width(&row.indent) + width(&row.text)).max().unwrap_or(0);
+
+        let service = longest_service.clamp("service".len(), MAX_SERVICE);
+        let number = ms(whole_us).len().max("took ms".len());
+        let free = WIDTH - service - 2 * number - SEPARATORS;
+        let text = longest_text.clamp("span".len(), free - MIN_TIMELINE);
+        Self { service, text, number, timeline: (free - text).min(MAX_TIMELINE) }
+    }
+}
+
+/// Returns a header line, and one line for each span and each wait. Successful SQL statements are included only if
 /// `statements` is set.
 pub(crate) fn lines(trace: &Trace, statements: bool) -> Vec<String> {
-    let shown = |span: &Span| statements || !span.is_statement();
     let (begin, end) = range(trace);
-    let rows = rows(trace, shown);
-    let service = rows.iter().map(|row| row.service.chars().count()).max().unwrap_or(0).max("service".len());
-    let text = rows.iter().map(|row| row.text.chars().count()).max().unwrap_or(0).max("span".len());
-    let mut lines =
-        vec![format!("{:<service$}  {:<text$}  {:>9}  {:>9}", "service", "span", "at ms", "took ms")];
+    let rows = rows(trace, |span| statements || !span.is_statement() || span.error().is_some());
+    let Columns { service, text, number, timeline } = Columns::fit(&rows, end - begin);
+
+    let mut lines = vec![format!(
+        "{:<service$}  {:<text$} {:>number$} {:>number$}",
+        "service", "span", "at ms", "took ms"
+    )];
     for row in rows {
-        let padded = format!("{:<text$}", row.text);
-        let name = if row.failed { verdict(&padded, false) } else { padded };
+        let padded = format!("{:<text$}", keep_end(&(row.indent + &row.text), text));
+        let name = if row.kind == Kind::FailedSpan { verdict(&padded, false) } else { padded };
+        let sign = if row.kind == Kind::Wait { '·' } else { '█' };
         lines.push(format!(
-            "{:<service$}  {name}  {:>9}  {:>9}  {}",
+            "{:<service$.service$}  {name} {:>number$} {:>number$} {}",
             row.service,
             ms(row.start_us - begin),
             ms(row.took_us),
-            bar(row.start_us - begin, row.took_us, end - begin, if row.waits { '·' } else { '█' }),
+            bar(row.start_us - begin, row.took_us, end - begin, timeline, sign),
         ));
     }
     lines
+}
+
+fn width(text: &str) -> usize {
+    text.chars().count()
+}
+
+/// Cuts `text` to `limit` characters. It cuts the start, because a row starts with indentation and ends with its error.
+fn keep_end(text: &str, limit: usize) -> String {
+    match width(text).saturating_sub(limit) {
+        0 => text.to_owned(),
+        excess => std::iter::once('…').chain(text.chars().skip(excess + 1)).collect(),
+    }
 }
 
 /// Returns the earliest start time and the latest end time of the trace's spans, in microseconds.
@@ -54,10 +100,10 @@ pub(crate) fn ms(us: u64) -> String {
     format!("{}.{}", us / 1000, us % 1000 / 100)
 }
 
-fn bar(at: u64, took: u64, whole: u64, sign: char) -> String {
-    let scaled = |us: u64| (us as usize * BAR).checked_div(whole as usize).unwrap_or(0);
-    let begin = scaled(at).min(BAR - 1);
-    let end = scaled(at + took).clamp(begin + 1, BAR);
+fn bar(at: u64, took: u64, whole: u64, columns: usize, sign: char) -> String {
+    let scaled = |us: u64| (us as usize * columns).checked_div(whole as usize).unwrap_or(0);
+    let begin = scaled(at).min(columns - 1);
+    let end = scaled(at + took).clamp(begin + 1, columns);
     std::iter::repeat_n(' ', begin).chain(std::iter::repeat_n(sign, end - begin)).collect()
 }
 
@@ -77,25 +123,24 @@ fn rows(trace: &Trace, shown: impl Fn(&Span) -> bool) -> Vec<Row> {
         .collect();
     while let Some((span, last)) = next.pop() {
         if let Some((text, from)) = wait_before(span, &trace.spans, parent(span)) {
-            let text = format!("{}{text}", indent(&last, true));
-            let took_us = span.start_us - from;
             rows.push(Row {
                 service: String::new(),
-                text,
+                indent: indent(&last, true),
+                text: text.to_owned(),
                 start_us: from,
-                took_us,
-                waits: true,
-                failed: false,
+                took_us: span.start_us - from,
+                kind: Kind::Wait,
             });
         }
         rows.push(Row {
-            service: span.service.clone(),
-            text: format!("{}{}", indent(&last, false), label(span)),
+            service: printable(&span.service),
+            indent: indent(&last, false),
+            text: printable(&label(span)),
             start_us: span.start_us,
             took_us: span.took_us,
-            waits: false,
-            failed: span.tags.contains_key("error.type"),
+            kind: if span.error().is_some() { Kind::FailedSpan } else { Kind::Span },
         });
+
         let children = all_children.get(span.id.as_str()).into_iter().flatten().copied();
         let children: Vec<&Span> = children.filter(|child| shown(child)).collect();
         for (position, child) in children.iter().enumerate().rev() {
@@ -130,7 +175,17 @@ fn wait_before(span: &Span, all: &[Span], parent: Option<&Span>) -> Option<(&'st
 }
 
 fn label(span: &Span) -> String {
-    let mut text = span.name.clone();
+    let mut text = match (span.text("messaging.operation.name"), span.text("cloudevents.event_type")) {
+        (Some(operation), Some(event_type)) => format!("{operation} {event_type}"),
+        _ => span.name.clone(),
+    };
+
+    if let Some(reason) = span.cancel_reason() {
+        text += &format!(" ({reason})");
+    }
+    if span.is("send") && span.name.ends_with(".dlq") {
+        text += " (dead letter)";
+    }
     if let Some(number) = span.tags.get("brew.outbox.attempt").and_then(serde_json::Value::as_i64)
         && number > 1
     {
@@ -139,7 +194,7 @@ fn label(span: &Span) -> String {
     if span.tags.get("brew.message.duplicate").and_then(serde_json::Value::as_bool) == Some(true) {
         text += " (duplicate: no effect)";
     }
-    if let Some(error) = span.text("error.type") {
+    if let Some(error) = span.error() {
         text += &format!(" ✗ {error}");
     }
     text
@@ -150,11 +205,11 @@ fn label(span: &Span) -> String {
 /// branch, because the branch belongs to the span in the next row.
 fn indent(last: &[bool], is_wait: bool) -> String {
     let Some((own, above)) = last.split_last() else { return String::new() };
-    let mut text: String = above.iter().map(|last| if *last { "   " } else { "│  " }).collect();
+    let mut text: String = above.iter().map(|last| if *last { "  " } else { "│ " }).collect();
     text += match (is_wait, own) {
-        (true, _) => "│  ",
-        (false, true) => "└─ ",
-        (false, false) => "├─ ",
+        (true, _) => "│ ",
+        (false, true) => "└ ",
+        (false, false) => "├ ",
     };
     text
 }
@@ -195,18 +250,41 @@ mod tests {
         ];
         let trace = Trace { id: "a".to_owned(), spans };
         let expected = "\
-service  span                                             at ms    took ms
-shop     PlaceOrder                                         0.0        2.0  ████████
-shop     └─ create orders                                   1.0        1.0      ████
-            │  waits in the outbox                          2.0        2.0          ········
-shop        ├─ send orders                                  4.0        1.0                  ████
-            │  waits in Kafka                               5.0        1.0                      ····
-shop        ├─ process orders ✗ deadlock                    6.0        1.0                          ████
-            │  waits in Kafka                               5.0        2.5                      ··········
-shop        └─ process orders (duplicate: no effect)        7.5        0.5                                ██";
+service  span                                        at ms took ms
+shop     PlaceOrder                                    0.0     2.0 ████████
+shop     └ create orders                               1.0     1.0     ████
+           │ waits in the outbox                       2.0     2.0         ········
+shop       ├ send orders                               4.0     1.0                 ████
+           │ waits in Kafka                            5.0     1.0                     ····
+shop       ├ process orders ✗ deadlock                 6.0     1.0                         ████
+           │ waits in Kafka                            5.0     2.5                     ··········
+shop       └ process orders (duplicate: no effect)     7.5     0.5                               ██";
         let rendered = lines(&trace, false);
         let rendered: Vec<&str> = rendered.iter().map(|line| line.trim_end()).collect();
         assert_eq!(rendered.join("\n"), expected, "{}", rendered.join("\n"));
-        assert!(lines(&trace, true).iter().any(|line| line.contains("├─ INSERT orders")));
+        assert!(lines(&trace, true).iter().any(|line| line.contains("├ INSERT orders")));
+    }
+
+    #[test]
+    fn deep_trace_fits_the_width_and_keeps_event_types_and_failed_statements() {
+        let step = |depth: u64| span(&depth.to_string(), &(depth - 1).to_string(), "create orders", depth, 1);
+        let mut spans: Vec<Span> = (1..=40).map(step).collect();
+        spans[0].service = "\x1b[2J".repeat(30);
+        spans[39].tags.insert("cloudevents.event_type".to_owned(), "order.cancelled".into());
+        spans[39].tags.insert("brew.order.cancel_reason".to_owned(), "out_of_stock".into());
+        let mut statement = span("41", "40", "INSERT outbox", 86_400_000_000, 1);
+        statement.tags.insert("db.system.name".to_owned(), "postgresql".into());
+        statement.tags.insert("error.type".to_owned(), "P0001".into());
+        spans.push(statement);
+
+        let rendered = lines(&Trace { id: "a".to_owned(), spans }, false);
+
+        // On a terminal, the failed statement's line also has colour codes.
+        assert!(
+            rendered[..41].iter().all(|line| width(line) <= WIDTH && !line.contains('\x1b')),
+            "{rendered:#?}"
+        );
+        assert!(rendered[40].contains("create order.cancelled (out_of_stock)"), "{rendered:#?}");
+        assert!(rendered[41].contains("INSERT outbox ✗ P0001"), "{rendered:#?}");
     }
 }
