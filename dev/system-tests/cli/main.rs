@@ -8,6 +8,7 @@ mod foreign_records;
 mod harness;
 mod help;
 mod lab_steps;
+mod load;
 mod local;
 mod outbox_verify;
 mod parked_rows;

@@ -1,5 +1,7 @@
 //! Clients of the shop's gRPC services.
 
+use std::time::Duration;
+
 use proto::{
     inventory::v1::inventory_service_client::InventoryServiceClient,
     order::v1::{OrderStatus, order_service_client::OrderServiceClient},
@@ -13,6 +15,14 @@ use tonic::{
 };
 
 use crate::{Error, Result};
+
+/// Calls queue behind a connection attempt. Without a limit, an attempt to reach a deleted pod can last two minutes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// During a call, a connection gets a ping after this much silence, and has the same time to answer it.
+/// A deadline alone would leave the retry on the same dead connection.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// The wait for the start of a response. It exceeds the default `grpc.timeout_ms`, so that the server's error arrives.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A client of order-service. Its calls join the caller's trace.
 pub type Orders = OrderServiceClient<Connection>;
@@ -47,11 +57,17 @@ impl Server {
     /// Like [`Self::at`], but an https server's certificate must be signed by the authority in `ca_pem`. If `ca_pem` is
     /// `None`, the system's certificate authorities are trusted.
     pub fn trusting(url: &str, ca_pem: Option<Vec<u8>>) -> Result<Self> {
-        let mut endpoint = Endpoint::from_shared(url.to_owned())?;
+        let mut endpoint = Endpoint::from_shared(url.to_owned())?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_INTERVAL)
+            .timeout(ATTEMPT_TIMEOUT);
+
         if endpoint.uri().scheme_str() == Some("https") {
+            let tls = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
             endpoint = endpoint.tls_config(match ca_pem {
-                Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
-                None => ClientTlsConfig::new().with_native_roots(),
+                Some(pem) => tls.ca_certificate(Certificate::from_pem(pem)),
+                None => tls.with_native_roots(),
             })?;
         } else if ca_pem.is_some() {
             return Err(Error::Invalid("a certificate authority needs an https:// URL".to_owned()));

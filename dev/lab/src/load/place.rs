@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use backon::{ExponentialBuilder, Retryable};
+use backon::{ConstantBuilder, ExponentialBuilder, Retryable};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use operations::client::{Orders, Server};
@@ -21,6 +21,9 @@ const MAX_IN_FLIGHT: usize = 1000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
+/// A load balancer still routes some connections to a replica that has just crashed.
+const CONNECT_RETRIES: ConstantBuilder =
+    ConstantBuilder::new().with_delay(Duration::from_millis(250)).with_max_times(8);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
@@ -56,7 +59,8 @@ enum Outcome {
 }
 
 pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<Acceptance> {
-    let client = server.orders().await.with_context(|| {
+    let connect = || server.orders();
+    let client = connect.retry(CONNECT_RETRIES).await.with_context(|| {
         format!("cannot connect to order-service at {server}; set --order-service or use --shop")
     })?;
     let count = (f64::from(plan.rate) * plan.duration.as_secs_f64()).round().max(1.0) as u64;
@@ -132,7 +136,7 @@ async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome
         .retry(pauses)
         .when(|status| match status.code() {
             Code::ResourceExhausted => plan.retry_rejected,
-            // The gRPC code `Cancelled` means here that the connection broke during the request.
+            // The gRPC code `Cancelled` means here that the connection broke, or that the attempt timed out.
             code => matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled),
         })
         .adjust(|status, pause| retry_hint(status).or(pause))
