@@ -70,3 +70,22 @@ async fn load_places_every_order_once_when_its_connection_goes_silent() {
     assert!(service.proxy.connections() > 1);
     service.stop(lab).await;
 }
+
+#[tokio::test]
+async fn load_names_the_postgres_server_that_it_lost() {
+    let lab = &Lab::for_shop().await;
+    let service = OrderService::start(lab).await;
+    let command = service.load_command("--duration 1s");
+    let disconnect = "select pg_terminate_backend(pid) from pg_stat_activity
+                       where datname = current_database() and application_name = 'brew'";
+
+    let ((code, _, stderr), ()) = tokio::join!(lab.try_brew(&command, None), async {
+        service.await_first_order().await;
+        service.database.execute(disconnect).await;
+    });
+
+    assert_eq!(code, Some(1), "{stderr}");
+    let expected = format!("a request to Postgres at {} failed", testkit::server_of(&lab.database));
+    assert!(stderr.contains(&expected), "{stderr}");
+    service.stop(lab).await;
+}

@@ -1,6 +1,7 @@
 //! `brewctl load`: places orders at a fixed rate, and measures how fast they are accepted and completed.
 
 mod completion;
+mod failed_server;
 pub(crate) mod pgbench;
 mod place;
 mod seed;
@@ -117,9 +118,15 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         provider_delay: args.provider_delay,
     };
     let state = state.filter(|_| !args.no_verify);
-    let run = measure(plan, &args.login.server(&address)?, state.as_ref(), shop.as_ref()).await?;
+
+    let name_server = |error| failed_server::name(error, state.as_ref());
+    let server = args.login.server(&address)?;
+    let run = measure(plan, &server, state.as_ref(), shop.as_ref()).await.map_err(name_server)?;
     let verified = match &state {
-        Some(state) => Some(audit_until_settled(&state.servers()?, SETTLE_LIMITS).await?),
+        Some(state) => {
+            let audit = audit_until_settled(&state.servers()?, SETTLE_LIMITS).await;
+            Some(audit.map_err(|error| name_server(error.into()))?)
+        }
         None => None,
     };
 

@@ -78,7 +78,7 @@ pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<
             Outcome::Rejected => seen.rejected += 1,
             Outcome::Failed(why) => {
                 seen.failed += 1;
-                seen.first_failure.get_or_insert(why);
+                seen.first_failure.get_or_insert_with(|| format!("order-service at {server}: {why}"));
             }
         }
     };
