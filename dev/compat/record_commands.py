@@ -19,14 +19,17 @@ HIDDEN = [
 ]
 # Values for arguments that have no default. The lines are only ever parsed, never executed.
 SAMPLES = {
+    "[CONSUMER[:TOPIC,...]=]URL": "billing:ratings=http://127.0.0.1:8000/events",
     "AT": "0:1",
     "BACKLOG": "2000",
     "BATCH_SIZE": "100",
     "CONFIG": "settings.toml",
     "ID": "1",
+    "IDS": "1",
     "LIMIT": "10",
     "LINES": "latte=2",
     "MS": "10",
+    "N": "10",
     "OF": "inventory-service",
     "ORDER_ID": "order-1",
     "ORDER_SERVICE": "http://127.0.0.1:50051",
@@ -40,6 +43,7 @@ SAMPLES = {
     "SINCE": "2h",
     "SKU": "latte",
     "STORED_ORDERS": "10",
+    "TIME": "2026-03-01T12:00:00Z",
     "TOPIC": "brew.orders.v1.inventory-service.dlq",
     "UNTIL": "1h",
     "URL": "postgres://127.0.0.1/shop",
@@ -73,7 +77,7 @@ def command_lines(binaries: Path, words: list[str]) -> Iterator[str]:
             yield from (f"{prefix} {value}" for value in choices)
             prefix += f" {choices[0]}"
     for entry in entries(help_text, "Options"):
-        option = re.match(r"\s*(?:(-\w), )?(--[\w-]+)(?: <(\w+)>)?", entry)
+        option = re.match(r"\s*(?:(-\w), )?(--[\w-]+)(?: <([^>]+)>)?", entry)
         if option is None:
             raise ValueError(f"cannot parse an option of {command}: {entry}")
         short, long, name = option.groups()

@@ -1,4 +1,4 @@
-"""Records a source in connector mode with spilled and parked rows, and the records sent for them.
+"""Records a source in connector mode with a gap and with spilled and parked rows, and the records sent for them.
 
 Usage: record_connector.py BINARIES LOG_FOLDER FIXTURES
 """
@@ -24,6 +24,14 @@ PARKED_FORMS = "select headers ->> 'outbox-spilled' from box.outbox where parked
 def insert(outbox: Outbox, key: str, **payload: object) -> None:
     values = f"default, '{outbox.topic}', '{key}', 'filled', '{json.dumps(payload)}'"
     outbox.sql(f"insert into events values ({values})")
+
+
+def publish_until(outbox: Outbox, condition: str) -> None:
+    with subprocess.Popen([outbox.binaries / PUBLISHER], env=outbox.env) as publisher:
+        try:
+            wait_until(condition, lambda: outbox.sql(condition) == "t")
+        finally:
+            publisher.terminate()
 
 
 def take_over(outbox: Outbox, file: Path, slot: str) -> None:
@@ -52,17 +60,18 @@ def park_unmapped_row(outbox: Outbox, file: Path) -> None:
         properties.write("transforms.outbox.table.field.event.payload = body\n")
 
 
-def spill_during_pause(outbox: Outbox) -> None:
+def pause_and_spill(outbox: Outbox) -> None:
     """The second value is not ASCII, so the spill stores it in base64."""
     outbox.run("brew", "outbox pause --why upgrade")
     insert(outbox, "cup-3", n=1)
     insert(outbox, "cup-3", n=2, note="café")
-    with subprocess.Popen([outbox.binaries / PUBLISHER], env=outbox.env) as publisher:
-        try:
-            wait_until("the spill", lambda: outbox.sql("select count(*) from box.outbox") == "5")
-        finally:
-            publisher.terminate()
-    outbox.run("brew", "outbox resume")
+    publish_until(outbox, "select count(*) = 5 from box.outbox")
+
+
+def store_gap(outbox: Outbox) -> None:
+    outbox.sql("alter publication dbz_publication drop table events")
+    outbox.sql("alter publication dbz_publication add table events")
+    publish_until(outbox, "select connector ->> 'gap' is not null from box.outbox_stream")
 
 
 def main(binaries: Path, logs: Path, fixtures: Path) -> None:
@@ -72,13 +81,16 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
         take_over(outbox, file, f"compat_{fixtures.name}")
         park_oversized_record(outbox)
         park_unmapped_row(outbox, file)
-        spill_during_pause(outbox)
+        pause_and_spill(outbox)
+        store_gap(outbox)
+        outbox.run("brew", "outbox resume")
         if outbox.sql(PARKED_FORMS).split() != ["record", "row"]:
             raise RuntimeError("the spill does not have one parked row of each stored form")
 
         write_fixture(fixtures / "outboxes/connector.sql", dump_database(outbox.url))
         records = {"progress": [], "at_dump": outbox.records()}
 
+        outbox.run("brew", "outbox accept-gap --why recorded")
         outbox.drain()
         parked = outbox.json_fields("outbox list", "outbox parked", "outbox status")
         outbox.run("brew", "outbox redrive --all")

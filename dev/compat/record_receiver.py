@@ -1,4 +1,4 @@
-"""Records a receiver's inbox and Kafka records, with a dead letter and the events that are held behind it.
+"""Records a receiver's inbox and Kafka records, with each kind of waiting event and a gap.
 
 Usage: record_receiver.py BINARIES LOG_FOLDER FIXTURES
 """
@@ -12,6 +12,7 @@ from pathlib import Path
 from uuid import UUID
 
 from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient
 
 from record_outboxes import Outbox
 from record_shop import (
@@ -26,18 +27,18 @@ from record_shop import (
 )
 from shop import PUBLISHER, RECEIVER, Shop, run, wait_until
 
-CONSUMER = "compat-cups"
-REJECTED_EVENT = ("cup-1", b"2")
+CONSUMER = "compat-mugs"
+FAILING_EVENTS = {"cup-1=2": 422, "cup-3=1": 500}
 
 
 def start_handler(cleanup: ExitStack, inbox: str) -> str:
-    """Returns the URL of a handler that accepts every event except REJECTED_EVENT."""
+    """Returns the URL of a handler that accepts every event except FAILING_EVENTS."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["content-length"]))
-            if (self.headers["ce-subject"], body) == REJECTED_EVENT:
-                self.send_response_only(422)
+            if status := FAILING_EVENTS.get(f"{self.headers['ce-subject']}={body.decode()}"):
+                self.send_response_only(status)
             else:
                 event_id = UUID(self.headers["ce-id"])
                 run("psql", "-Xc", f"select inbox_accept('{CONSUMER}', '{event_id}')", inbox)
@@ -63,6 +64,13 @@ def receive_all(outbox: Outbox, handler: str) -> None:
     receiver.stop()
 
 
+def delete_records(brokers: str, topic: str, ends: list[int]) -> None:
+    admin = AdminClient({"bootstrap.servers": brokers})
+    positions = [TopicPartition(topic, partition, end) for partition, end in enumerate(ends)]
+    for deletion in admin.delete_records(positions).values():
+        deletion.result()
+
+
 def describe_group(brokers: str, topic: str) -> dict[str, object]:
     with kafka_client(brokers, CONSUMER) as client:
         positions = client.committed([TopicPartition(topic, n) for n in range(PARTITIONS)], 30)
@@ -83,25 +91,32 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
 
         append(outbox, "cup-1", 1, 2, 3, 4)
         append(outbox, "cup-2", 1)
+        append(outbox, "cup-3", 1)
         outbox.drain()
-        receive_all(outbox, start_handler(cleanup, inbox))
+        handler = start_handler(cleanup, inbox)
+        receive_all(outbox, handler)
 
-        # These stay unread: a duplicate of an applied event, and a new event of each key.
-        outbox.run("brew", "outbox republish --aggregate cup-2 --since 1h --why duplicate")
-        append(outbox, "cup-1", 5)
         append(outbox, "cup-2", 2)
         outbox.drain()
+        gap_ends = end_offsets(shop.brokers, outbox.topic)
+        append(outbox, "cup-2", 3)
+        outbox.drain()
 
+        # The test also needs the deleted records, to put the others at their offsets.
         records = [
             *read_records(shop.brokers, outbox.topic, [CONSUMER]),
             *read_records(shop.brokers, f"{outbox.topic}.{CONSUMER}.dlq", []),
         ]
+        delete_records(shop.brokers, outbox.topic, gap_ends)
+        receive_all(outbox, handler)
+
         folder = fixtures / "receiver"
         write_fixture(folder / "inbox.sql", dump_database(inbox))
         write_fixture(folder / "records.jsonl", "".join(json.dumps(record) + "\n" for record in records))
         write_fixture(folder / "group.json", json.dumps(describe_group(shop.brokers, outbox.topic)) + "\n")
         outbox.env["DATABASE_URL"] = inbox
-        store_json_fields(fixtures, {"receiver": outbox.json_fields(f"dlq list --of {CONSUMER}")})
+        outputs = outbox.json_fields(f"dlq list --of {CONSUMER}", f"inbox status --of {CONSUMER}")
+        store_json_fields(fixtures, {"receiver": outputs})
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 source dev/compat/baseline.sh
 
 # By default, record only the kinds of state that the baseline has introduced.
-(($# > 0)) || set -- connector timers receiver
+(($# > 0)) || set -- connector receiver
 
 build_baseline
 make "${CARGO_TARGET_DIR:-target}/python/bin/ready"

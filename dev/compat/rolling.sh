@@ -9,5 +9,9 @@ current=${BREW_CURRENT_BIN:-$TARGET/debug}
 build_baseline
 "$current/brew" local run --profile compat --fast -- \
     python3 dev/compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"
+
+# Version 1.2.0 has no waiting events, so its upgrade has other steps.
+receiver_tests=dev/system-tests/upgrade/test_receiver_upgrade.py
+[[ $BASELINE != 44ceb01* ]] || receiver_tests=dev/system-tests/upgrade/test_receiver_1_2.py
 BREW_BIN=$current BREW_BASELINE_BIN=$BASELINE_BIN "$current/brew" local run --profile compat --fast -- \
-    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. dev/system-tests/upgrade --logs="$WORK/logs/receiver"
+    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. "$receiver_tests" --logs="$WORK/logs/receiver"

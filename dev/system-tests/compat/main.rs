@@ -26,8 +26,8 @@ use tokio::{
 };
 
 /// The released commits, oldest first. Each has a folder of fixtures.
-const RELEASES: [&str; 4] = ["f8d4d0e", "b08a9ce", "e03927b", "44ceb01"];
-/// The releases whose fixtures include the shop. Version 1.2.0 did not change the shop's own tables.
+const RELEASES: [&str; 5] = ["f8d4d0e", "b08a9ce", "e03927b", "44ceb01", "12246d98"];
+/// The releases whose fixtures include the shop. Later releases did not change the shop's own tables.
 const SHOP_RELEASES: [&str; 3] = ["f8d4d0e", "b08a9ce", "e03927b"];
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 

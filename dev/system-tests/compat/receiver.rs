@@ -1,7 +1,5 @@
 //! Takes over an inbox, a consumer group and its dead letters from an earlier release's receiver.
-//!
-//! The release has applied event 1 of `cup-1` and of `cup-2`. Event 2 of `cup-1` is a dead letter, which holds events 3
-//! and 4. Three records are unread: event 5 of `cup-1`, a duplicate of event 1 of `cup-2`, and event 2 of `cup-2`.
+//! `dev/compat/README.md` lists the state of each event in the fixtures.
 
 use messaging::{Group, Offsets};
 use serde::Deserialize;
@@ -10,9 +8,18 @@ use testkit::{Handler, PostedEvent, Service, TestDatabase, until};
 
 use crate::{Brew, binary, brokers, fixture, fixture_path, json_fields, records};
 
-const RELEASE: &str = "44ceb01";
-const TOPIC: &str = "compat-44ceb01.receiver";
-const CONSUMER: &str = "compat-cups";
+/// A release's receiver. Each has its own consumer group, because the tests run side by side.
+#[derive(Clone, Copy)]
+struct Receiver {
+    commit: &'static str,
+    topic: &'static str,
+    consumer: &'static str,
+}
+
+const V1_2: Receiver =
+    Receiver { commit: "44ceb01", topic: "compat-44ceb01.receiver", consumer: "compat-cups" };
+const V1_3: Receiver =
+    Receiver { commit: "12246d98", topic: "compat-12246d98.receiver", consumer: "compat-mugs" };
 /// The number of records that the offsets in the inbox have passed.
 const CONSUMED: &str = "select coalesce(sum(next_offset), 0)::bigint from inbox_offsets";
 const HELD: &str = "select count(*) from dead_letter_waits";
@@ -24,12 +31,27 @@ struct StoredGroup {
     metadata: String,
 }
 
-async fn restore_kafka(brew: &Brew) {
-    brew.run(&format!("topics --topic {TOPIC} --consumer {CONSUMER}")).await;
-    records::produce(&records::read(RELEASE, "receiver/records.jsonl")).await;
+/// Loads the release's inbox and records, migrates the inbox, and points `brew` at it.
+async fn restore(brew: &mut Brew, release: Receiver) -> TestDatabase {
+    let database = testkit::database(Vec::new()).await;
+    database.execute(&fixture(release.commit, "receiver/inbox.sql")).await;
+    brew.env.insert("DATABASE_URL", database.url.clone());
+    restore_kafka(brew, release).await;
 
-    let stored: StoredGroup = serde_json::from_str(&fixture(RELEASE, "receiver/group.json")).unwrap();
-    let group = Group::new(&testkit::kafka(), CONSUMER).unwrap();
+    brew.run_publisher("migrate --inbox --no-outbox").await;
+    // Kafka gives the restored topic a new id, which the receiver would report as a recreated topic.
+    database.execute("update inbox_offsets set topic_id = null").await;
+    json_fields::check(brew, &[release.commit], "receiver").await;
+    database
+}
+
+async fn restore_kafka(brew: &Brew, release: Receiver) {
+    let Receiver { topic, consumer, .. } = release;
+    brew.run(&format!("topics --topic {topic} --consumer {consumer}")).await;
+    records::produce(&records::read(release.commit, "receiver/records.jsonl")).await;
+
+    let stored: StoredGroup = serde_json::from_str(&fixture(release.commit, "receiver/group.json")).unwrap();
+    let group = Group::new(&testkit::kafka(), consumer).unwrap();
     // A new broker needs some time before it has a group coordinator.
     until("the group's offsets are committed", async || {
         group.commit(stored.offsets.clone(), stored.metadata.clone()).await.ok()
@@ -38,10 +60,11 @@ async fn restore_kafka(brew: &Brew) {
 }
 
 /// Starts the current receiver with the release's settings. Pruning is off, so that the fixture's ids do not expire.
-fn start_receiver(database: &TestDatabase, handler: &Handler) -> Service {
-    let file = fixture_path(RELEASE, "settings/inbox-receiver.toml");
+fn start_receiver(release: Receiver, database: &TestDatabase, handler: &Handler) -> Service {
+    let Receiver { topic, consumer, .. } = release;
+    let file = fixture_path(release.commit, "settings/inbox-receiver.toml");
     let arguments =
-        ["--config", file.as_str(), "--consumer", CONSUMER, "--topic", TOPIC, "--url", handler.url.as_str()];
+        ["--config", file.as_str(), "--consumer", consumer, "--topic", topic, "--url", handler.url.as_str()];
     let brokers = brokers();
     let env = [
         ("BREW__DATABASE__URL", database.url.as_str()),
@@ -64,25 +87,46 @@ fn labels(events: &[PostedEvent]) -> Vec<String> {
 
 #[tokio::test]
 async fn redriven_dead_letter_and_its_successors_are_applied_once_in_order_after_the_upgrade() {
-    let database = testkit::database(Vec::new()).await;
-    database.execute(&fixture(RELEASE, "receiver/inbox.sql")).await;
+    let consumer = V1_2.consumer;
     let mut brew = Brew::new();
-    brew.env.insert("DATABASE_URL", database.url.clone());
-    restore_kafka(&brew).await;
-
-    brew.run_publisher("migrate --inbox --no-outbox").await;
+    let database = restore(&mut brew, V1_2).await;
     assert_eq!(database.number(CONSUMED).await, 5);
-    json_fields::check(&brew, &[RELEASE], "receiver").await;
 
-    let handler = Handler::start(&database.url, CONSUMER).await;
-    let _receiver = start_receiver(&database, &handler);
+    let handler = Handler::start(&database.url, consumer).await;
+    let _receiver = start_receiver(V1_2, &database, &handler);
     until_consumed(&database, 8).await;
     assert_eq!(labels(&handler.effects().await), ["cup-2=2"]);
     assert_eq!(database.number(HELD).await, 4, "the old dead letter holds event 5 too");
 
-    brew.run(&format!("dlq redrive --of {CONSUMER} --key cup-1")).await;
+    brew.run(&format!("dlq redrive --of {consumer} --key cup-1")).await;
     until_consumed(&database, 11).await;
     until("the key is free", async || (database.number(HELD).await == 0).then_some(())).await;
     assert_eq!(labels(&handler.effects().await), ["cup-2=2", "cup-1=2", "cup-1=3", "cup-1=4", "cup-1=5"]);
-    assert_eq!(brew.json(&format!("dlq list --of {CONSUMER}")).await, json!([]));
+    assert_eq!(brew.json(&format!("dlq list --of {consumer}")).await, json!([]));
+}
+
+#[tokio::test]
+async fn waiting_events_and_a_gap_survive_the_upgrade() {
+    let consumer = V1_3.consumer;
+    let mut brew = Brew::new();
+    let database = restore(&mut brew, V1_3).await;
+    let handler = Handler::start(&database.url, consumer).await;
+    let _receiver = start_receiver(V1_3, &database, &handler);
+    let until_waiting = async |count| {
+        let waiting = "select count(*) from inbox_waiting";
+        until("fewer waiting events", async || (database.number(waiting).await == count).then_some(())).await;
+    };
+
+    until_waiting(3).await;
+    assert_eq!(labels(&handler.effects().await), ["cup-3=1"]);
+
+    brew.run("inbox retry --key cup-1").await;
+    until_waiting(0).await;
+    assert_eq!(labels(&handler.effects().await), ["cup-3=1", "cup-1=2", "cup-1=3", "cup-1=4"]);
+    assert_eq!(brew.json(&format!("dlq list --of {consumer}")).await, json!([]));
+
+    let gaps = "select count(gap) from inbox_offsets";
+    assert_eq!(database.number(gaps).await, 1);
+    brew.run("inbox accept-gap --why recorded").await;
+    assert_eq!(database.number(gaps).await, 0);
 }
