@@ -23,7 +23,7 @@ x-any: &any
     driver: json-file
     options: { max-size: 10m, max-file: "3" }
 
-# Settings for long-running containers. Their memory limits total 2 GB, without the `obs` profile.
+# Settings for long-running containers. Their memory limits total 3 GB, with one publisher and without the `obs` profile.
 x-server: &server
   <<: *any
   restart: unless-stopped
@@ -82,6 +82,12 @@ x-cli: &cli
   init: true
   restart: "no"
   mem_limit: 256m
+
+# The temporary file of `brewctl verify` would count as memory on a tmpfs.
+x-verifier: &verifier
+  <<: *cli
+  tmpfs: []
+  volumes: [/tmp]
 
 x-cli-env: &cli-env
   <<: *no-proxy
@@ -189,6 +195,7 @@ services:
     healthcheck:
       <<: *health
       test: [CMD, outbox-publisher, healthcheck]
+    mem_limit: 160m
     depends_on:
       postgres: { condition: service_healthy }
       kafka: { condition: service_healthy }
@@ -262,7 +269,8 @@ services:
     command:
       - postgres
       - --wal_level=logical
-      - --max_connections=300
+      # The memory limit covers this many connections (docs/operations/planning.md).
+      - --max_connections=${BREW_POSTGRES_CONNECTIONS:-220}
       - --max_replication_slots=100
       - --max_wal_senders=100
       - --shared_preload_libraries=pg_stat_statements
@@ -293,7 +301,7 @@ services:
     read_only: true
     tmpfs: [/tmp, /var/run/postgresql, /docker-entrypoint-initdb.d]
     shm_size: 128m
-    mem_limit: ${BREW_POSTGRES_MEMORY:-384m}
+    mem_limit: ${BREW_POSTGRES_MEMORY:-1280m}
 
   kafka:
     <<: *server
@@ -344,12 +352,12 @@ services:
 
   jaeger:
     <<: *server
-    # Uses Jaeger's built-in configuration, with in-memory storage, but keeps fewer traces.
+    # Uses Jaeger's built-in configuration, with in-memory storage, but keeps only the traces that fit its memory.
     image: jaegertracing/jaeger:2.13.0
-    command: [--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=2000]
+    command: [--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=1000]
     environment:
       <<: *no-proxy
-      GOMEMLIMIT: 200MiB
+      GOMEMLIMIT: 240MiB
     ports:
       - "127.0.0.1:${BREW_JAEGER_PORT}:16686"
       - "127.0.0.1:${BREW_OTLP_PORT}:4317"
@@ -358,7 +366,7 @@ services:
       test: [CMD, wget, --quiet, --output-document=/dev/null, http://localhost:13133/status]
     read_only: true
     tmpfs: [/tmp]
-    mem_limit: 256m
+    mem_limit: 320m
 
   # Copies the configuration of Prometheus and Grafana into a volume, because their users may be unable to read the checkout.
   obs-config:
@@ -433,7 +441,7 @@ services:
       prometheus: { condition: service_healthy }
 
   load:
-    <<: *cli
+    <<: *verifier
     profiles: [load]
     command: [load, --rate, "${BREW_LOAD_RATE}", --duration, "${BREW_LOAD_DURATION}"]
     environment: *cli-env
@@ -444,11 +452,8 @@ services:
 
   # Needs a running stack. It has no dependencies, so that it does not start a container that was stopped on purpose.
   brew:
-    <<: *cli
+    <<: *verifier
     profiles: [tools]
-    # The temporary file of `brewctl verify` would count as memory on a tmpfs.
-    tmpfs: []
-    volumes: [/tmp]
     environment: *cli-env
 
 volumes:

@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-LIMIT_MB = 2048
+LIMIT_MB = 3072
 # Common constructs that bash 3.2 or the BSD tools of macOS lack.
 NOT_ON_MACOS = re.compile(r"%\(.*\)T|\b(shuf|mapfile|readarray|nproc|tac)\b|(declare|local) -[Agn]|mktemp --|sed -i|date -d|wait -n")
 # The variables in the first release's .env. Any other variable needs a default in docker-compose.yml.

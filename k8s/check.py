@@ -15,6 +15,7 @@ from collections.abc import Iterator
 
 import kubernetes_validate
 import production_rules
+import sizing
 import yaml
 from manifests import (
     CHART,
@@ -210,6 +211,8 @@ FAULTS: list[Fault] = [
     ("Deployment order-service", ("spec", "template", "spec", "containers", 0, "resources", "limits"), None),
     ("Deployment order-service", ("spec", "template", "spec", "initContainers", 0, "securityContext"), None),
     ("Deployment order-service", ("spec", "template", "spec", "containers", 0, "lifecycle"), None),
+    ("HorizontalPodAutoscaler order-service", ("spec", "maxReplicas"), 12),
+    ("StatefulSet brew-postgres", ("spec", "template", "spec", "containers", 0, "resources", "limits", "memory"), "512Mi"),
     ("Service order-service", ("spec", "ports", 0, "targetPort"), "gprc"),
     ("Service order-service", ("spec", "selector", "app.kubernetes.io/name"), "orders"),
     ("PodDisruptionBudget order-service", ("spec", "unhealthyPodEvictionPolicy"), None),
@@ -236,7 +239,7 @@ def blind(objects: list[Yaml], faults: list[Fault], rules: list[Rule]) -> Iterat
             yield f"{name}: no rule finds {path[-1]}: {value}"
 
 
-RULES: list[Rule] = [restricted, deployments, services, namespaces]
+RULES: list[Rule] = [restricted, deployments, services, namespaces, sizing.overlay]
 
 
 def alerts() -> Iterator[str]:
@@ -362,7 +365,7 @@ def main() -> int:
         complaints += [f"{overlay}: {text}" for text in found]
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
-    complaints += [*production_rules.marks(), *production_rules.checklist()]
+    complaints += [*production_rules.marks(), *production_rules.checklist(), *sizing.compose()]
     complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides(), *chart_connector(), *chart_receiver())]
     for text in complaints:
         print(text, file=sys.stderr)

@@ -20,9 +20,8 @@ spec:
       brew/part: postgres
   postgresql:
     parameters:
-      # A service pod uses up to 10 connections. A publisher holds up to 12 for three outboxes, and at times 21.
-      # A rolling update adds one pod of each.
-      max_connections: "300"
+      # The memory limit covers this many connections (docs/operations/planning.md).
+      max_connections: "400"
       # An unread slot must not fill the disk. At this size Postgres invalidates it, and the publisher recreates it.
       max_slot_wal_keep_size: 10GB
       # Slot synchronization needs both.
@@ -101,9 +100,9 @@ spec:
   resources:
     requests:
       cpu: "1"
-      memory: 2Gi
+      memory: 3Gi
     limits:
-      memory: 2Gi
+      memory: 3Gi
   affinity:
     podAntiAffinityType: preferred
     topologyKey: topology.kubernetes.io/zone

@@ -9,8 +9,7 @@ spec:
     name: outbox-publisher
   # One replica runs while the other is replaced.
   minReplicaCount: 2
-  # Replicas divide a backlog among themselves. Each holds up to four Postgres connections per outbox, and at times seven
-  # (docs/operations/configuration.md).
+  # Replicas divide a backlog among themselves. Postgres is sized for this many (docs/operations/planning.md).
   maxReplicaCount: 6
   pollingInterval: 15
   # Applies while Prometheus is unreachable. Three replicas are enough for most loads.

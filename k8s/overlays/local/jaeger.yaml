@@ -59,9 +59,9 @@ spec:
         - name: jaeger
           image: jaegertracing/jaeger:2.13.0
           imagePullPolicy: IfNotPresent
-          # Uses Jaeger's built-in configuration, but keeps fewer traces.
+          # Uses Jaeger's built-in configuration, but keeps only the traces that fit its memory.
           args:
-            - --set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=2000
+            - --set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=1000
           env:
             - name: GOMEMLIMIT
               value: 320MiB

@@ -223,7 +223,6 @@ spec:
               memory: 64Mi
               ephemeral-storage: 16Mi
             limits:
-              # The measured peak is 5 MB at 50 orders a second.
               memory: 128Mi
               # Logs use most of this space.
               ephemeral-storage: 256Mi

@@ -59,7 +59,8 @@ spec:
         - name: postgres
           image: postgres:17-bookworm
           imagePullPolicy: IfNotPresent
-          args: [postgres, -c, wal_level=logical, -c, max_connections=300]
+          # The memory limit covers this many connections (docs/operations/planning.md).
+          args: [postgres, -c, wal_level=logical, -c, max_connections=400]
           envFrom:
             - secretRef:
                 name: brew-postgres
@@ -99,10 +100,10 @@ spec:
           resources:
             requests:
               cpu: 100m
-              memory: 256Mi
+              memory: 768Mi
               ephemeral-storage: 32Mi
             limits:
-              memory: 512Mi
+              memory: 2304Mi
               ephemeral-storage: 256Mi
           volumeMounts:
             - name: data

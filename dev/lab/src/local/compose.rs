@@ -122,10 +122,11 @@ fn docker(profile: &Profile, arguments: &[&str]) -> tokio::process::Command {
     command.args(arguments);
 
     if profile.fast {
-        // Turn off Postgres' durability and raise the memory limits. The tests create hundreds of databases and topics,
+        // Turn off Postgres' durability and raise the limits. The tests create hundreds of databases and topics,
         // which do not fit in the compose file's default limits.
         command.envs([
             ("BREW_POSTGRES_DURABLE", "off"),
+            ("BREW_POSTGRES_CONNECTIONS", "300"),
             ("BREW_POSTGRES_MEMORY", "2g"),
             ("BREW_KAFKA_MEMORY", "2g"),
         ]);
