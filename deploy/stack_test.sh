@@ -5,6 +5,8 @@
 # With the argument `order`, the script only takes one order through the stack: `make test-stack-order`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=deploy/crashes.sh
+source deploy/crashes.sh
 
 RATE=20
 OUTAGE_S=${STACK_OUTAGE_S:-60}
@@ -30,11 +32,13 @@ dc() { docker compose --progress quiet "$@"; }
 brew() { dc run --rm --no-TTY brew "$@"; }
 ids() { dc ps --all --quiet | sort; }
 end() {
-    # Of a job of a stack that is gone there is nothing to end.
-    kill "${LOADING:-}" 2>/dev/null || true
+    local status=$?
+    [ "$status" = 0 ] || crashes | sed 's/^/FAIL: /' >&2 || true
+    kill "$WATCHER" "${LOADING:-}" 2>/dev/null || true
     dc --profile '*' down --volumes --timeout 20 >/dev/null 2>&1 || true
     rm -rf "$WORK"
 }
+watch_for_crashes
 trap end EXIT
 
 # Usage: expect_status STATUS PATH [CURL ARGUMENTS]. Calls the console and saves the response body in $WORK/body.
@@ -69,6 +73,7 @@ if [ "${1:-}" = order ]; then
     brew verify --wait 60s || die "brew verify failed"
     expect_status 200 /api/v1/orders/order-1
     grep --quiet '"status":"completed"' "$WORK/body" || { cat "$WORK/body"; die "the order was not completed"; }
+    stop_if_crashed
     say "PASS: one order went through the stack"
     exit
 fi
@@ -83,6 +88,7 @@ END
 dc --file docker-compose.yml --file "$WORK/slow.yaml" up "${build[@]}" --wait ||
     die "the stack failed to start with Kafka delayed"
 say "the stack started with Kafka delayed by 45 s"
+stop_if_crashed
 dc --profile '*' down --volumes --timeout 20
 dc up --no-build --wait || die "the stack failed to start"
 say "the stack started with empty volumes"
@@ -106,6 +112,7 @@ until brew order get order-20 >/dev/null 2>&1; do
     kill -0 "$LOADING" 2>/dev/null || { cat "$WORK/errors"; die "brew load exited early"; }
 done
 for service in "${SERVICES[@]}" jaeger postgres; do
+    stop_if_crashed
     dc kill --signal SIGKILL "$service"
     dc up --no-build --no-recreate --wait --scale outbox-publisher=3 || die "$service did not recover after SIGKILL"
     say "$service recovered after SIGKILL"
@@ -131,6 +138,7 @@ done
 tail -n 1 "$WORK/verify"
 dc ps --quiet | xargs docker stats --no-stream --format '{{.Name}} {{.MemUsage}}'
 
+stop_if_crashed
 dc --profile '*' down --volumes --timeout 20
 left=$(docker ps --all --quiet --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME"
     docker volume ls --quiet --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")

@@ -2,6 +2,8 @@
 # Brew on whichever cluster kubectl points to: `k8s/k8s.sh help`, or make k8s-up, k8s-demo, k8s-scale, k8s-roll, k8s-down.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=k8s/crashes.sh
+source k8s/crashes.sh
 
 read -ra KUBECTL <<<"${KUBECTL:-kubectl}"
 read -ra LOAD_IMAGE <<<"${K8S_LOAD_IMAGE:-kind load docker-image}"
@@ -29,6 +31,8 @@ Run Brew in the namespace `brew` of the current kubectl context.
   k8s/k8s.sh roll              Under load, restart every service with a rolling update. Then run `brew verify`.
                                Exit code 0 also means that no client call failed or needed a retry.
   k8s/k8s.sh down              Delete the namespace and all its data.
+
+Every command but `down` fails if a container or a Postgres process crashes by itself.
 
 Create a test cluster with `kind create cluster`, and remove it with `kind delete cluster`. The cluster pulls the
 Postgres, Kafka and Jaeger images unless Docker has them locally. Brew's images are not in a registry, so `up` loads
@@ -65,9 +69,16 @@ END
 }
 
 k() { "${KUBECTL[@]}" --namespace "$NAMESPACE" "$@"; }
-brew() { k exec deployment/brew-tools -- brew "$@"; }
 say() { printf '%s  %s\n' "$(date +%T)" "$*"; }
 die() { printf '%s\n' "$*" >&2; exit 1; }
+
+brew() {
+    local code=0
+    k exec deployment/brew-tools -- brew "$@" || code=$?
+    # The pod's status does not show that a command in it was killed.
+    [ "$code" != 137 ] || echo "exec Error 137 brew-tools brew ended" >>"$WORK/ended"
+    return "$code"
+}
 
 # Says the command, then does it.
 run() {
@@ -94,6 +105,7 @@ up() {
     k delete jobs --all --ignore-not-found
     run "${KUBECTL[@]}" apply --kustomize "$OVERLAY"
     if [ -n "$before" ]; then run "${KUBECTL[@]}" --namespace "$NAMESPACE" rollout restart deployments "${SERVICES[@]}" brew-tools; fi
+    begin_checks
     await_all
     k get pods
     echo
@@ -121,10 +133,22 @@ await_all() {
     for one in $(k get statefulsets --output name); do await_rollout "$one"; done
     await_jobs
     for one in $(k get deployments --output name); do await_rollout "$one"; done
+    stop_if_crashed
 }
 
 await_rollout() {
-    k rollout status "$1" --timeout "${TIMEOUT}s" || stuck "$1 is not ready"
+    await "$1 is not ready" k rollout status "$1" --timeout 10s
+    echo "$1 is ready"
+}
+
+# Usage: await PROBLEM COMMAND... Repeats the command until it succeeds.
+await() {
+    local deadline=$((SECONDS + TIMEOUT))
+    until "${@:2}" >"$WORK/awaited" 2>&1; do
+        stop_if_crashed
+        [ $SECONDS -lt $deadline ] || { cat "$WORK/awaited" >&2; stuck "$1"; }
+        sleep 1
+    done
 }
 
 # With what the cluster itself has to say, since it may be gone when somebody looks.
@@ -157,6 +181,7 @@ await_jobs() {
             fi
         done < <(k get jobs --ignore-not-found --no-headers --output custom-columns="$columns")
         [ "$open" -gt 0 ] || return 0
+        stop_if_crashed
         [ $SECONDS -lt $deadline ] || stuck "some Jobs are incomplete"
         sleep 1
     done
@@ -164,15 +189,16 @@ await_jobs() {
 
 demo() {
     is_up
-    local seen order
-    seen=$(mktemp)
+    begin_checks
+    local seen=$WORK/demo
+    local order
     printf '\n+ %s\n' "kubectl --namespace $NAMESPACE exec deployment/brew-tools -- brew demo"
     brew demo | tee "$seen"
     # The demo has shown its first order; this is the last one that it has named.
     order=$(grep --only-matching 'order-[0-9][0-9]*' "$seen" | tail -n 1)
-    rm "$seen"
     printf '\n+ %s\n' "kubectl --namespace $NAMESPACE exec deployment/brew-tools -- brew trace $order --check"
     brew trace "$order" --check
+    stop_if_crashed
     cat <<END
 
 To view the trace in a browser, run:
@@ -188,9 +214,8 @@ scale() {
     BEGAN=$SECONDS
     [[ $replicas =~ ^[1-9][0-9]*$ ]] || die "REPLICAS must be a positive integer, for example: make k8s-scale REPLICAS=4"
     is_up
-    WORK=$(mktemp -d)
+    begin_checks
     BEFORE=$(k get deployment outbox-publisher --output 'jsonpath={.spec.replicas}')
-    trap clean_up EXIT
 
     say "starting with one publisher and $RATE orders per second"
     publishers 1
@@ -211,9 +236,8 @@ scale() {
 
 roll() {
     is_up
+    begin_checks
     await_all >/dev/null
-    WORK=$(mktemp -d)
-    trap clean_up EXIT
 
     say "placing $RATE orders per second"
     start_load
@@ -340,6 +364,7 @@ verify() {
     while :; do
         code=0
         brew verify >"$WORK/verify" 2>&1 || code=$?
+        stop_if_crashed
         if [ "$code" != 1 ] || [ $SECONDS -ge $deadline ]; then break; fi
         sleep 5
     done
@@ -375,7 +400,16 @@ END
     fi
 }
 
+begin_checks() {
+    WORK=$(mktemp -d)
+    watch_for_crashes
+    trap clean_up EXIT
+}
+
 clean_up() {
+    local status=$?
+    [ "$status" = 0 ] || crashes | sed 's/^/FAIL: /' >&2 || true
+    kill -- "-$WATCHER" 2>/dev/null || true
     if [ -n "${LOADING:-}" ]; then kill -- "-$LOADING" 2>/dev/null || true; fi
     if [ -n "${BEFORE:-}" ]; then k scale deployment/outbox-publisher --replicas "$BEFORE" >/dev/null; fi
     rm -rf "$WORK"
