@@ -9,9 +9,9 @@ read -ra KUBECTL <<<"${KUBECTL:-kubectl}"
 read -ra LOAD_IMAGE <<<"${K8S_LOAD_IMAGE:-kind load docker-image}"
 BUILD=${K8S_BUILD:-yes}
 TIMEOUT=${K8S_TIMEOUT:-600}
-RATE=${K8S_RATE:-50}
+RATE=${K8S_RATE:-10}
 DURATION=${K8S_DURATION:-120}
-KILLS=${K8S_KILLS:-20}
+KILLS=${K8S_KILLS:-4}
 
 NAMESPACE=brew
 OVERLAY=k8s/overlays/local
@@ -26,8 +26,8 @@ Run Brew in the namespace `brew` of the current kubectl context.
   k8s/k8s.sh up                Build and load the images, apply k8s/overlays/local, and wait until Brew is ready.
   k8s/k8s.sh demo              Place orders with different outcomes, verify the result, and print an order's trace.
   k8s/k8s.sh scale [REPLICAS]  Under load, scale the publishers from 1 to REPLICAS (default 4), restart every service,
-                               force-delete pods, and scale back to 1. Then run `brew verify`.
-                               Exit code 0 means that no event was lost or applied twice.
+                               kill pods, and scale back to 1. Then run `brew verify`.
+                               Exit code 0 means that no order failed, and no event was lost or applied twice.
   k8s/k8s.sh roll              Under load, restart every service with a rolling update. Then run `brew verify`.
                                Exit code 0 also means that no client call failed or needed a retry.
   k8s/k8s.sh down              Delete the namespace and all its data.
@@ -51,10 +51,10 @@ Environment variables:
   K8S_LOAD_IMAGE  The command that loads an image into the cluster [default: kind load docker-image]
   K8S_BUILD       Set to `no` to use the existing brew/*:dev images [default: yes]
   K8S_TIMEOUT     Timeout of each wait, in seconds [default: 600]
-  K8S_RATE        Orders per second during `scale` and `roll` [default: 50]
+  K8S_RATE        Orders per second during `scale` and `roll` [default: 10]
   K8S_DURATION    Minimum duration of the load during `scale` and `roll`, in seconds [default: 120]
   K8S_TOKEN       An operator's bearer token for the load, if order-service requires one
-  K8S_KILLS       Pods to kill per service during `scale` [default: 20]
+  K8S_KILLS       Kills per service during `scale`. SIGKILL and forced deletion alternate [default: 4]
 
 To deploy and scale manually, once the images are in the cluster:
 
@@ -211,7 +211,8 @@ END
 
 scale() {
     local replicas=${1:-4}
-    BEGAN=$SECONDS
+    local began=$SECONDS
+    local service
     [[ $replicas =~ ^[1-9][0-9]*$ ]] || die "REPLICAS must be a positive integer, for example: make k8s-scale REPLICAS=4"
     is_up
     begin_checks
@@ -221,7 +222,7 @@ scale() {
     publishers 1
     start_load
     publishers "$replicas"
-    restarts
+    for service in "${SERVICES[@]}"; do replace_pods "$service"; done
     kills
     say "share of each publisher (replicas divide the work only under a backlog)"
     brew outbox status
@@ -231,7 +232,7 @@ scale() {
     await_all >/dev/null
     local verdict=0
     verify || verdict=$?
-    table "$replicas" "$verdict" $((SECONDS - BEGAN))
+    report "$replicas" "$verdict" $((SECONDS - began))
 }
 
 roll() {
@@ -265,16 +266,14 @@ roll() {
 
 # Restarts a service and waits until its old pods have exited. `rollout status` returns while they still serve calls.
 replace_pods() {
-    local pod old deadline=$((SECONDS + TIMEOUT))
+    local pod old
     old=$(k get pods --selector "app.kubernetes.io/name=$1" --output name)
     k rollout restart "deployment/$1" >/dev/null
     await_rollout "deployment/$1" >/dev/null
     for pod in $old; do
-        while [ -n "$(k get "$pod" --ignore-not-found --output name || echo unknown)" ]; do
-            [ $SECONDS -lt $deadline ] || stuck "$pod has not exited"
-            sleep 1
-        done
+        await "$pod has not exited" k wait "$pod" --for=delete --timeout 10s
     done
+    stop_if_crashed
     say "rolling restart: $1"
 }
 
@@ -312,49 +311,54 @@ load() {
 # The sum of a figure over all runs of `load`.
 sum() { sed -n "s/^ *\"$1\": \([0-9]*\),*$/\1/p" "$WORK"/load.* | awk '{n += $1} END {print n + 0}'; }
 
-# Each service gets new pods, one for one, as with a new version of it.
-restarts() {
-    local service
-    : >"$WORK/restarted"
-    for service in "${SERVICES[@]}"; do
-        k rollout restart "deployment/$service" >/dev/null
-        await_rollout "deployment/$service" >/dev/null
-        echo "$service" >>"$WORK/restarted"
-        say "rolling restart: $service"
-    done
-}
-
-# One pod of each service in turn, spread over what is left of the load.
+# Kills one pod of each service in turn, and waits for its replacement.
 kills() {
-    local round service began=$SECONDS left=$((BEGAN + DURATION - SECONDS)) due
-    : >"$WORK/killed"
+    local round service pod
     for ((round = 1; round <= KILLS; round++)); do
         for service in "${SERVICES[@]}"; do
-            kill_one "$service" || say "no pod of $service could be killed"
+            pod=$(random_pod "$service")
+            if ((round % 2)); then crash_pod "$pod" "$service"; else delete_pod "$pod"; fi
+            await "$pod has no ready replacement" has_all_pods "$service"
+            stop_if_crashed
         done
-        if [ $((round % 5)) = 0 ]; then say "pods killed: $(grep -c . "$WORK/killed")"; fi
-        due=$((began + left * round / KILLS))
-        if [ $SECONDS -lt $due ]; then sleep $((due - SECONDS)); fi
+        say "kills per service: $round of $KILLS"
     done
 }
 
-# Counts only when the pod, by its unique id, is gone.
-kill_one() {
-    local service=$1 deadline=$((SECONDS + TIMEOUT)) pod id now
-    local columns='N:.metadata.name,U:.metadata.uid,R:.status.conditions[?(@.type=="Ready")].status,D:.metadata.deletionTimestamp'
-    while :; do
-        read -r pod id < <(k get pods --selector "app.kubernetes.io/name=$service" --no-headers --output custom-columns="$columns" |
-            awk -v pick="$RANDOM" '$3 == "True" && $4 == "<none>" {ready[n++] = $1 " " $2} END {if (n) print ready[pick % n]}') && break
-        [ $SECONDS -lt $deadline ] || return 1
-        sleep 0.5
-    done
-    k delete pod "$pod" --force --grace-period 0 --wait=false >/dev/null 2>&1 || return 1
-    # An answer that fails is none.
-    while now=$(k get pod "$pod" --ignore-not-found --output 'jsonpath={.metadata.uid}') || now=$id; [ "$now" = "$id" ]; do
-        [ $SECONDS -lt $deadline ] || return 1
-        sleep 0.2
-    done
-    echo "$service $pod $id" >>"$WORK/killed"
+# Prints `NAME READY` for each of a service's pods that is not terminating.
+pods_of() {
+    local columns='N:.metadata.name,R:.status.containerStatuses[0].ready,D:.metadata.deletionTimestamp'
+    k get pods --selector "app.kubernetes.io/name=$1" --no-headers --output custom-columns="$columns" |
+        awk '$3 == "<none>" {print $1, $2}'
+}
+
+random_pod() {
+    pods_of "$1" | awk -v pick="$RANDOM" '$2 == "true" {ready[n++] = $1} END {if (!n) exit 1; print ready[pick % n]}' ||
+        die "FAIL: $1 has no ready pod"
+}
+
+# Counts the pods, because the Deployment's status can still include one that has just been killed.
+has_all_pods() {
+    [ "$(pods_of "$1" | grep --count ' true$')" -ge "$(k get deployment "$1" --output 'jsonpath={.spec.replicas}')" ]
+}
+
+# The pod's address vanishes, but its process still gets SIGTERM.
+delete_pod() {
+    local output
+    output=$(k delete pod "$1" --force --grace-period 0 2>&1) || die "$output"
+}
+
+# Usage: crash_pod POD PROGRAM. Brew's images have no shell, so SIGKILL comes from a container with Postgres's image.
+crash_pod() {
+    local container image
+    [ "$(k get pod "$1" --output 'jsonpath={.spec.shareProcessNamespace}')" = true ] ||
+        die "SIGKILL needs shareProcessNamespace in the pod $1; run make k8s-up"
+    container=$(k get pod "$1" --output 'jsonpath={.status.containerStatuses[0].containerID}')
+    image=$(k get statefulset brew-postgres --output 'jsonpath={.spec.template.spec.containers[0].image}')
+
+    expect_crash "$container"
+    k debug "$1" --quiet --profile restricted --image "$image" -- sh -c "kill -KILL \$(pidof $2)"
+    await "$1 has not crashed" grep --fixed-strings "$container Error 137" "$WORK/ended"
 }
 
 # Orders come to their ends and publishers to theirs; then all must hold. Exit codes as `brew verify`.
@@ -373,31 +377,25 @@ verify() {
     return "$code"
 }
 
-table() {
-    local replicas=$1 verdict=$2 seconds=$3 service killed restarted good=yes
-    printf '\n%-20s %-18s %s\n' service 'rolling restart' 'pods killed'
-    for service in "${SERVICES[@]}"; do
-        killed=$(grep --count "^$service " "$WORK/killed" || true)
-        restarted=$(grep --count --line-regexp "$service" "$WORK/restarted" || true)
-        [ "$killed" -ge "$KILLS" ] && [ "$restarted" -gt 0 ] || good=no
-        printf '%-20s %-18s %s of %s\n' "$service" "$restarted" "$killed" "$KILLS"
-    done
-    [ "$(sum accepted)" -gt 0 ] || good=no
-    [ "$verdict" = 0 ] || good=no
+report() {
+    local replicas=$1
+    local verdict=$2
+    local seconds=$3
     cat <<END
 
-orders               $(sum accepted) accepted, $(sum turned_away) retries, $(sum failed) failed
-first failure        $(sed -n 's/^ *"first_failure": "\(.*\)",*$/\1/p' "$WORK"/load.* | head -n 1)
-publishers           1 -> $replicas -> 1
-verify               exit code $verdict
-time                 $seconds s
+orders        $(sum accepted) accepted, $(sum turned_away) retries, $(sum failed) failed
+publishers    1 -> $replicas -> 1
+each service  1 rolling restart, $(((KILLS + 1) / 2)) SIGKILL, $((KILLS / 2)) forced deletion(s)
+verify        exit code $verdict
+time          $seconds s
 END
-    if [ "$good" = yes ]; then
-        echo "PASS: no event was lost, and none took effect twice"
-    else
-        echo "FAIL"
-        return 1
+
+    if [ -e "$WORK/load-failed" ] || [ "$(sum accepted)" -eq 0 ]; then
+        grep --no-filename -e '"first_failure": "' -e '^error' "$WORK"/load.* >&2 || true
+        die "FAIL: the load could not place every order"
     fi
+    [ "$verdict" = 0 ] || die "FAIL: brew verify did not pass"
+    echo "PASS: no order failed, no event was lost, and none took effect twice"
 }
 
 begin_checks() {

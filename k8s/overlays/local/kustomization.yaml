@@ -79,11 +79,15 @@ patches:
         value:
           name: OTEL_EXPORTER_OTLP_ENDPOINT
           value: http://jaeger:4317
-  # Lowers the CPU requests to fit the few cores of a laptop.
   - target:
       kind: Deployment
       labelSelector: app.kubernetes.io/component in (service, worker)
     patch: |
+      # Lowers the CPU requests to fit the few cores of a laptop.
       - op: replace
         path: /spec/template/spec/containers/0/resources/requests/cpu
         value: 20m
+      # `make k8s-scale` sends SIGKILL from inside the pod. Linux would ignore that signal for a program that is PID 1.
+      - op: add
+        path: /spec/template/spec/shareProcessNamespace
+        value: true
