@@ -8,7 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=deploy/crashes.sh
 source deploy/crashes.sh
 
-RATE=20
+RATE=${BREW_LOAD_RATE:-$(sed -n 's/^BREW_LOAD_RATE=//p' .env)}
 OUTAGE_S=${STACK_OUTAGE_S:-60}
 # From before the first kill until after Kafka is back.
 LOAD_S=$((OUTAGE_S + 80))
@@ -103,12 +103,15 @@ brew demo >"$WORK/demo" || { cat "$WORK/demo"; die "brew demo failed"; }
 tail -n 1 "$WORK/demo"
 check_console
 say "the console placed an order, and its crash lab shows 25 records and 20 effects"
+dc run --rm --no-TTY load >"$WORK/load" || { cat "$WORK/load"; die "the default load failed"; }
+stop_if_crashed
+say "the default load passed"
 
 say "placing $RATE orders per second"
+orders_before=$(brew lab db-count)
 brew load --rate "$RATE" --duration "${LOAD_S}s" --no-verify --json >"$WORK/load" 2>"$WORK/errors" &
 LOADING=$!
-# The demo and the console have placed seven orders, so order-20 comes from the load.
-until brew order get order-20 >/dev/null 2>&1; do
+until [ "$(brew lab db-count)" -gt "$orders_before" ]; do
     kill -0 "$LOADING" 2>/dev/null || { cat "$WORK/errors"; die "brew load exited early"; }
 done
 for service in "${SERVICES[@]}" jaeger postgres; do
