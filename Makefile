@@ -355,6 +355,9 @@ test-stack: ## Test the Compose stack with killed containers and a Kafka outage,
 test-stack-order: ## Take one order through the Compose stack, then delete it
 	@bash deploy/stack_test.sh order
 
+test-stack-overload: ## Overload the Compose stack with six publishers for ten minutes, and check its memory (Linux)
+	@bash deploy/stack_test.sh overload
+
 ALERTS := deploy/prometheus
 test-alerts: ## Check and test the Prometheus alert rules (needs promtool)
 	@promtool check rules $(ALERTS)/alerts.yml && promtool test rules $(ALERTS)/alerts_test.yml
@@ -394,7 +397,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev deploy
 
 DEV_PYTHON := dev/harness dev/soak dev/bench dev/system-tests
-DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
+DEPLOY_CHECKS := $(wildcard deploy/*.py) $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py $(wildcard docs/outbox/handlers/*.py docs/quickstart/*.py)
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \

@@ -3,6 +3,7 @@
 #
 # STACK_BUILD=no uses the existing brew/*:dev images. STACK_OUTAGE_S is the Kafka outage in seconds (default 60).
 # With the argument `order`, the script only takes one order through the stack: `make test-stack-order`.
+# With `overload`, it offers six publishers more orders than the machine can take: `make test-stack-overload`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=deploy/crashes.sh
@@ -75,6 +76,17 @@ if [ "${1:-}" = order ]; then
     grep --quiet '"status":"completed"' "$WORK/body" || { cat "$WORK/body"; die "the order was not completed"; }
     stop_if_crashed
     say "PASS: one order went through the stack"
+    exit
+fi
+
+if [ "${1:-}" = overload ]; then
+    dc up "${build[@]}" --wait --scale outbox-publisher=6 || die "the stack failed to start"
+    python3 deploy/peak_memory.py docker compose --progress quiet run --rm --no-TTY load \
+        load --no-retry --rate "${STACK_OVERLOAD_RATE:-1000}" --duration "${STACK_OVERLOAD_DURATION:-10m}" | tee "$WORK/load" ||
+        die "the stack did not withstand the load"
+    grep --quiet 'rejected[^0-9]*[1-9]' "$WORK/load" || die "the shop refused no order; raise STACK_OVERLOAD_RATE"
+    stop_if_crashed
+    say "PASS: nothing crashed, and no event was lost or applied twice"
     exit
 fi
 
