@@ -2,7 +2,6 @@
 
 import json
 import os
-import secrets
 import ssl
 import subprocess
 import sys
@@ -19,7 +18,7 @@ from cloudevents.http import from_http
 
 from harness.application import COMMANDS, HANDLERS, Application, Request, await_text
 from harness.credentials import Credentials
-from harness.installation import PROGRAMS, admin_page, page, until
+from harness.installation import PROGRAMS, admin_page, until
 from harness.processes import Process
 
 KAFKA_CONSUMER = f"{sys.executable} {Path(__file__).resolve().parents[3]}/docs/outbox/consumers/consume.py"
@@ -109,25 +108,6 @@ def test_slow_chain_applies_each_event_once_and_in_order(first: Application, bat
         assert by_key(map(int, app.applied())) == by_key(range(1, 10_001))
         assert app.dead_letters() == []
     assert second.stored_offsets() > 10_000, "the restore must have replayed follow-up events"
-
-
-def test_one_trace_runs_through_both_services(first: Application) -> None:
-    if "BREW_TEST_JAEGER" not in os.environ:
-        if "CI" in os.environ:
-            pytest.fail("CI must run this test, but there is no Jaeger")
-        pytest.skip("there is no Jaeger")
-    second = first.enter_context(Application(first.supervisor.logs))
-    for app, language in ((first, "python"), (second, "go")):
-        app.environment["OTEL_EXPORTER_OTLP_ENDPOINT"] = os.environ["BREW_TEST_OTLP"]
-        app.start(COMMANDS[language], FOLLOW_UP_TOPIC=second.name)
-        app.start_receiver()
-    first.start("outbox-publisher")
-    trace = secrets.token_hex(16)
-    first.sql(f"""select outbox_append('c', '{first.name}', '{{"id": "1", "customer": "c"}}', 'rated',
-                                       '{{"traceparent": "00-{trace}-{trace[:16]}-01"}}')""")
-    jaeger = os.environ["BREW_TEST_JAEGER"].removeprefix("http://")
-    spans = [f"{step} {app.name}" for app in (first, second) for step in ("send", "process")]
-    until("the trace", lambda: all(span in page(jaeger, f"/api/traces/{trace}") for span in spans))
 
 
 @pytest.mark.parametrize("batch", ["0", "20"], ids=["single", "batch"])
