@@ -32,26 +32,36 @@ watch_for_crashes() {
     set +m
 }
 
+# A pod's status does not show that a command of `kubectl exec` was killed.
+record_killed_command() {
+    echo "exec Error 137 brew-tools brew ended" >>"$WORK/ended"
+}
+
 # Usage: expect_crash CONTAINER_ID
 expect_crash() {
     echo "$1" >>"$WORK/expected"
 }
 
+postgres_log() {
+    k logs --selector brew/part=postgres --container postgres --prefix "$@"
+}
+
 # Prints one line for each crash so far.
 crashes() {
-    # A container that never started has no id. The exit code 143 is the normal end of a JVM after SIGTERM.
+    # A container that never started has no id, which changes the number of fields. In a deleted pod, the exit code 1
+    # means that the drain took too long, and 143 is the normal end of a JVM.
     awk '
         FILENAME ~ /expected$/ { is_expected[$1] = 1 }
         NF != 6 || is_expected[$1] { next }
         { name = "container " $5 " of pod " $4 }
         $2 == "OOMKilled" { print name " ran out of memory; raise its resources.limits.memory"; next }
-        $6 == "restarted" || ($6 == "ended" && $3 != 0 && $3 != 143) {
+        $6 == "restarted" || ($6 == "ended" && $3 > 1 && $3 != 143) {
             print name " exited with code " $3 ($3 == 137 ? "; check its resources.limits.memory and its livenessProbe" : "")
         }
     ' "$WORK/expected" "$WORK/ended" | sort -u
 
     # With cgroup v1, the kernel kills one process, and Postgres recovers without a restart of its container.
-    k logs --selector brew/part=postgres --container postgres --prefix --tail=-1 --since="$((SECONDS - WATCH_BEGAN + 1))s" 2>/dev/null |
+    postgres_log --tail=-1 --since="$((SECONDS - WATCH_BEGAN + 1))s" 2>/dev/null |
         awk -F / '/terminating any other active server processes/ {
             print "container postgres of pod " $2 " lost a server process; if its log shows signal 9, raise its resources.limits.memory"
         }' | sort -u
@@ -60,4 +70,11 @@ crashes() {
 # The EXIT trap prints the crashes.
 stop_if_crashed() {
     [ -z "$(crashes)" ] || exit 1
+}
+
+# The last check of a command. By then, the watch has seen every pod, and Postgres has a log.
+require_no_crash() {
+    stop_if_crashed
+    [ -s "$WORK/ended" ] || die "FAIL: cannot watch the pods for crashes"
+    postgres_log --tail=1 >/dev/null || die "FAIL: cannot read Postgres's log to check it for crashes"
 }

@@ -75,8 +75,7 @@ die() { printf '%s\n' "$*" >&2; exit 1; }
 brew() {
     local code=0
     k exec deployment/brew-tools -- brew "$@" || code=$?
-    # The pod's status does not show that a command in it was killed.
-    [ "$code" != 137 ] || echo "exec Error 137 brew-tools brew ended" >>"$WORK/ended"
+    [ "$code" != 137 ] || record_killed_command
     return "$code"
 }
 
@@ -133,7 +132,7 @@ await_all() {
     for one in $(k get statefulsets --output name); do await_rollout "$one"; done
     await_jobs
     for one in $(k get deployments --output name); do await_rollout "$one"; done
-    stop_if_crashed
+    require_no_crash
 }
 
 await_rollout() {
@@ -198,7 +197,7 @@ demo() {
     order=$(grep --only-matching 'order-[0-9][0-9]*' "$seen" | tail -n 1)
     printf '\n+ %s\n' "kubectl --namespace $NAMESPACE exec deployment/brew-tools -- brew trace $order --check"
     brew trace "$order" --check
-    stop_if_crashed
+    require_no_crash
     cat <<END
 
 To view the trace in a browser, run:
@@ -304,14 +303,14 @@ load() {
             touch "$WORK/load-failed"
         [ ! -e "$WORK/enough" ] || return 0
         sleep 1
-        number=$((number + 1)) seconds=10
+        number=$((number + 1)) seconds=30
     done
 }
 
 # The sum of a figure over all runs of `load`.
 sum() { sed -n "s/^ *\"$1\": \([0-9]*\),*$/\1/p" "$WORK"/load.* | awk '{n += $1} END {print n + 0}'; }
 
-# Kills one pod of each service in turn, and waits for its replacement.
+# Kills one pod of each service in turn, and waits for its replacement. Rounds of SIGKILL and of deletion alternate.
 kills() {
     local round service pod
     for ((round = 1; round <= KILLS; round++)); do
@@ -358,7 +357,7 @@ crash_pod() {
 
     expect_crash "$container"
     k debug "$1" --quiet --profile restricted --image "$image" -- sh -c "kill -KILL \$(pidof $2)"
-    await "$1 has not crashed" grep --fixed-strings "$container Error 137" "$WORK/ended"
+    await "the debug container in $1 has not killed $2" grep --fixed-strings "$container Error 137" "$WORK/ended"
 }
 
 # Orders come to their ends and publishers to theirs; then all must hold. Exit codes as `brew verify`.
@@ -372,6 +371,7 @@ verify() {
         if [ "$code" != 1 ] || [ $SECONDS -ge $deadline ]; then break; fi
         sleep 5
     done
+    require_no_crash
     echo
     cat "$WORK/verify"
     return "$code"
