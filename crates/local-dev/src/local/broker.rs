@@ -7,7 +7,7 @@ use messaging::EmbeddedBroker;
 
 use crate::{interrupt::Interrupt, output::line};
 
-use super::process::Process;
+use super::process::{Process, log_tail};
 
 const PREFIX: &str = "embedded broker at ";
 
@@ -34,7 +34,7 @@ pub(crate) async fn wait_for_address(log: &Path, process: &Process) -> anyhow::R
             return Ok(brokers.to_owned());
         }
         if !process.alive() || tokio::time::Instant::now() > deadline {
-            bail!("the embedded broker did not start, see {}", log.display());
+            bail!("the embedded broker did not start; {}", log_tail(log));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
