@@ -1,6 +1,8 @@
 //! Appends an event in the caller's transaction. Writers in other languages call the same SQL functions as this module.
 
-use serde_json::{Map, Value};
+use std::fmt::Display;
+
+use serde_json::{Map, Value, json};
 
 use crate::Error;
 
@@ -15,9 +17,26 @@ pub struct Event {
     /// The content type of a binary payload. It is `None` for a JSON event, and empty for a tombstone.
     content_type: Option<String>,
     event_type: Option<String>,
-    pub(crate) headers: Map<String, Value>,
+    headers: Map<String, Value>,
     schema: Option<String>,
+    cause: Option<Cause>,
 }
+
+#[derive(Debug, Clone)]
+struct Cause {
+    consumer: String,
+    event_id: String,
+}
+
+/// The SQL functions that write each kind of event.
+pub(crate) struct Functions {
+    pub(crate) json: &'static str,
+    pub(crate) bytes: &'static str,
+    pub(crate) follow_up: &'static str,
+}
+
+const APPEND: Functions =
+    Functions { json: "outbox_append", bytes: "outbox_append_bytes", follow_up: "outbox_follow_up" };
 
 impl Event {
     /// Creates an event with a JSON payload. `aggregate_id` becomes the record's key. Events with the same
@@ -54,6 +73,7 @@ impl Event {
             event_type: None,
             headers: Map::new(),
             schema: None,
+            cause: None,
         }
     }
 
@@ -73,6 +93,31 @@ impl Event {
     /// `search_path`.
     pub fn in_schema(self, schema: &str) -> Self {
         Self { schema: Some(schema.to_owned()), ..self }
+    }
+
+    /// Marks this as an event that `consumer` writes because of the event `cause_id`. [`append`] and
+    /// [`schedule`](crate::schedule) then derive its id from that cause. A replay after a restore gives it the same
+    /// id, so a consumer that identifies events by their id alone skips it.
+    ///
+    /// ```
+    /// use brew_outbox::{Event, Failure, Message, append, sea_orm::DatabaseTransaction};
+    ///
+    /// async fn reward(tx: &DatabaseTransaction, rating: Message<'_, u8>) -> Result<(), Failure> {
+    ///     let points = Event::json("points", &rating.envelope.aggregate_id, &10)?;
+    ///     append(tx, points.follow_up("loyalty", rating.envelope.event_id.0)?).await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns an error unless the event was created with [`Self::json`].
+    pub fn follow_up(self, consumer: &str, cause_id: impl Display) -> Result<Self, Error> {
+        if self.content_type.is_some() {
+            return Err(Error::FollowUpIsNotJson);
+        }
+
+        let cause = Cause { consumer: consumer.to_owned(), event_id: cause_id.to_string() };
+        Ok(Self { cause: Some(cause), ..self })
     }
 }
 
@@ -95,29 +140,45 @@ impl Event {
 /// Returns the database driver's error. If a field of the event is invalid, the message names the field. After an
 /// error, the transaction can only be rolled back.
 pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error> {
-    let sql = format!("select {}", event.call("outbox_append", "", "$5::jsonb"));
-    let headers = Value::Object(event.headers.clone());
-    event.run(tx, sql, &headers).await
+    let sql = format!("select {}", event.call(&APPEND, ""));
+    event.run(tx, sql, json!({})).await
 }
 
 impl Event {
-    /// Builds a call of `function`, or of its variant for bytes. `leading` is the SQL of the arguments before the
-    /// event.
-    pub(crate) fn call(&self, function: &str, leading: &str, headers: &str) -> String {
+    /// `leading` is the SQL of the arguments between the cause and the event.
+    pub(crate) fn call(&self, functions: &Functions, leading: &str) -> String {
+        let function = match self {
+            Self { cause: Some(_), .. } => functions.follow_up,
+            Self { content_type: Some(_), .. } => functions.bytes,
+            _ => functions.json,
+        };
         let function = qualified(self.schema.as_deref(), function);
-        match self.content_type {
-            None => format!("{function}({leading}$2, $3, convert_from($1, 'UTF8')::jsonb, $4, {headers})"),
-            Some(_) => format!("{function}_bytes({leading}$2, $3, $1, $6, $4, {headers})"),
-        }
+
+        let cause =
+            if self.cause.is_some() { "$5::jsonb ->> 'consumer', $5::jsonb ->> 'cause', " } else { "" };
+        let payload = if self.content_type.is_some() { "$1, $6" } else { "convert_from($1, 'UTF8')::jsonb" };
+        format!("{function}({cause}{leading}$2, $3, {payload}, $4, $5::jsonb -> 'headers')")
     }
 
-    /// Runs a query that contains a [`Self::call`], with `json` as `$5`.
-    pub(crate) async fn run<T: Transaction>(self, tx: T, sql: String, json: &Value) -> Result<i64, T::Error> {
+    /// Runs a query that contains a [`Self::call`]. The released trait has only five text parameters, so the headers,
+    /// the cause and the fields of the object `values` share `$5`.
+    pub(crate) async fn run<T: Transaction>(
+        self,
+        tx: T,
+        sql: String,
+        mut values: Value,
+    ) -> Result<i64, T::Error> {
+        values["headers"] = self.headers.into();
+        if let Some(cause) = self.cause {
+            values["consumer"] = cause.consumer.into();
+            values["cause"] = cause.event_id.into();
+        }
+
         let texts = [
             Some(self.aggregate_id),
             Some(self.topic),
             self.event_type,
-            Some(json.to_string()),
+            Some(values.to_string()),
             self.content_type,
         ];
         tx.query_id(sql, self.payload, texts).await

@@ -75,4 +75,7 @@ pub enum Error {
     #[cfg(feature = "consumer")]
     #[error(transparent)]
     Inbox(#[from] inbox::Error),
+    /// [`Event::follow_up`] was called on a binary event or a tombstone.
+    #[error("the payload of a follow-up must be JSON")]
+    FollowUpIsNotJson,
 }

@@ -4,7 +4,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 
-use crate::{Event, Transaction, append::qualified};
+use crate::{
+    Event, Transaction,
+    append::{Functions, qualified},
+};
+
+const SCHEDULE: Functions = Functions {
+    json: "outbox_schedule",
+    bytes: "outbox_schedule_bytes",
+    follow_up: "outbox_schedule_follow_up",
+};
 
 /// When a scheduled event is due. The database's clock decides.
 #[derive(Debug, Clone, Copy)]
@@ -39,13 +48,12 @@ pub async fn schedule<T: Transaction>(tx: T, key: &str, due: Due, event: Event) 
         Due::After(delay) => ("now()", delay),
         Due::At(time) => ("to_timestamp(0)", time.duration_since(UNIX_EPOCH).unwrap_or_default()),
     };
-    // The released trait has only five text parameters, so these values share one.
-    let values = json!({"key": key, "seconds": offset.as_secs_f64(), "headers": event.headers});
+    let values = json!({"key": key, "seconds": offset.as_secs_f64()});
+
     let leading =
         format!("$5::jsonb ->> 'key', {base} + ($5::jsonb ->> 'seconds')::float8 * interval '1 second', ");
-    let sql =
-        format!("select count(*) from {}", event.call("outbox_schedule", &leading, "$5::jsonb -> 'headers'"));
-    event.run(tx, sql, &values).await.map(drop)
+    let sql = format!("select count(*) from {}", event.call(&SCHEDULE, &leading));
+    event.run(tx, sql, values).await.map(drop)
 }
 
 /// Cancels the waiting event with `key`. If this returns true and `tx` commits, the event is never published.

@@ -50,7 +50,10 @@ impl From<inbox::Error> for Failure {
 impl From<crate::Error> for Failure {
     fn from(error: crate::Error) -> Self {
         let why = telemetry::chain(&error);
-        if matches!(error, crate::Error::Json(_)) { Self::dead_letter(why) } else { Self::retry(why) }
+        match error {
+            crate::Error::Json(_) | crate::Error::FollowUpIsNotJson => Self::dead_letter(why),
+            _ => Self::retry(why),
+        }
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use brew_outbox::{Due, Event, cancel, schedule};
+use brew_outbox::{Due, Event, append, cancel, schedule};
 use outbox::internal::timers;
+use sea_orm::TransactionTrait;
 use testkit::TestDatabase;
 
 /// Fires what is due, and returns the payloads in the outbox.
@@ -95,6 +96,49 @@ async fn replayed_follow_ups_get_the_same_ids_and_different_ones_do_not() {
     for _ in 0..2 {
         client.batch_execute(follow_ups).await.unwrap();
         assert_eq!(database.number("select count(distinct event_id) from outbox").await, 4);
+    }
+}
+
+#[tokio::test]
+async fn follow_ups_get_the_ids_of_the_sql_functions_with_every_driver() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let pool = database.application_pool().await;
+    let mut client = database.client().await;
+    let event = Event::json("t", "a", &1).unwrap().event_type("earned").header("tenant", "7");
+    let event = event.in_schema("public").follow_up("c", "it's").unwrap();
+    let now = Due::After(Duration::ZERO);
+
+    let in_sql = "select outbox_follow_up('c', 'it''s', 'a', 't', '1', 'earned');
+                  select outbox_schedule_follow_up('c', 'it''s', 'k', now(), 'a', 't', '1', 'earned')";
+    database.execute(in_sql).await;
+    fired(&database).await;
+
+    let tx = client.transaction().await.unwrap();
+    append(&tx, event.clone()).await.unwrap();
+    schedule(&tx, "k", now, event.clone()).await.unwrap();
+    tx.commit().await.unwrap();
+    fired(&database).await;
+
+    let tx = pool.begin().await.unwrap();
+    append(&tx, event.clone()).await.unwrap();
+    schedule(&tx, "k", now, event.clone()).await.unwrap();
+    tx.commit().await.unwrap();
+    fired(&database).await;
+
+    let mut tx = pool.get_postgres_connection_pool().begin().await.unwrap();
+    append(&mut tx, event.clone()).await.unwrap();
+    schedule(&mut tx, "k", now, event).await.unwrap();
+    tx.commit().await.unwrap();
+
+    assert_eq!(fired(&database).await, ["1"; 8].join(" "));
+    assert_eq!(database.number("select count(distinct event_id) from outbox").await, 2);
+    assert_eq!(database.number("select count(*) from outbox where headers ->> 'tenant' = '7'").await, 6);
+}
+
+#[test]
+fn follow_up_must_be_json() {
+    for event in [Event::bytes("t", "a", b"1".to_vec(), "text/plain"), Event::tombstone("t", "a")] {
+        assert!(matches!(event.follow_up("c", 1), Err(brew_outbox::Error::FollowUpIsNotJson)));
     }
 }
 
