@@ -3,6 +3,7 @@
 
 mod encoding;
 mod event_ids;
+mod grants;
 mod restore;
 mod timers;
 
