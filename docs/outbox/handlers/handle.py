@@ -5,6 +5,7 @@ import os
 
 import psycopg
 from flask import Flask, request
+from psycopg.errors import CheckViolation, NotNullViolation
 from psycopg.types.json import Jsonb
 from psycopg_pool import ConnectionPool, PoolTimeout
 
@@ -38,10 +39,13 @@ def handle() -> tuple[str, int]:
                         "select outbox_follow_up(%s, %s, %s, %s, %s, 'points.earned', %s)",
                         (NAME, event_id, rating["customer"], topic, Jsonb({"id": rating["id"]}), Jsonb(trace)),
                     )
-    except (KeyError, TypeError, psycopg.DataError, psycopg.IntegrityError) as error:
+    except (KeyError, TypeError, psycopg.DataError, NotNullViolation, CheckViolation) as error:
         return repr(error), 422
     except PoolTimeout:
         return "the database is unavailable", 503
+    except psycopg.Error as error:
+        # A retry can succeed. For example, another event may insert the row that a foreign key needs.
+        return repr(error), 500
     return "", 204
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import psycopg
 from flask import Flask, request
+from psycopg.errors import CheckViolation, NotNullViolation
 from psycopg.types.json import Jsonb
 from psycopg_pool import ConnectionPool, PoolTimeout
 
@@ -41,10 +42,13 @@ def handle() -> tuple[str, int]:
             database.execute(TIMEOUTS)
             accepted = database.execute("select inbox_accept_batch(%s, %s)", (NAME, list(events))).fetchall()
             apply(database, [events[event_id] for (event_id,) in accepted])
-    except (KeyError, TypeError, UnicodeError, psycopg.DataError, psycopg.IntegrityError) as error:
+    except (KeyError, TypeError, UnicodeError, psycopg.DataError, NotNullViolation, CheckViolation) as error:
         return repr(error), 422
     except PoolTimeout:
         return "the database is unavailable", 503
+    except psycopg.Error as error:
+        # A retry can succeed. For example, another event may insert the row that a foreign key needs.
+        return repr(error), 500
     return "", 204
 
 

@@ -4,7 +4,9 @@ import hmac
 import os
 
 import httpx
+import psycopg
 from flask import Flask, request
+from psycopg.errors import CheckViolation, NotNullViolation
 from psycopg_pool import ConnectionPool
 
 NAME = os.environ["CONSUMER_NAME"]
@@ -35,10 +37,16 @@ def handle() -> tuple[str, int]:
         is_bad_event = answer.status_code in (400, 422)
         return f"the provider answered {answer.status_code}", 422 if is_bad_event else 500
 
-    with pool.connection() as database:  # The end of this block commits.
-        database.execute(TIMEOUTS)
-        if database.execute("select inbox_accept(%s, %s)", (NAME, event_id)).fetchone() == (True,):
-            database.execute("insert into ratings_seen (id) values (%s)", (answer.json()["id"],))
+    try:
+        with pool.connection() as database:  # The end of this block commits.
+            database.execute(TIMEOUTS)
+            if database.execute("select inbox_accept(%s, %s)", (NAME, event_id)).fetchone() == (True,):
+                database.execute("insert into ratings_seen (id) values (%s)", (answer.json()["id"],))
+    except (psycopg.DataError, NotNullViolation, CheckViolation) as error:
+        return repr(error), 422
+    except psycopg.Error as error:
+        # A retry can succeed. For example, another event may insert the row that a foreign key needs.
+        return repr(error), 500
     return "", 204
 
 

@@ -60,11 +60,13 @@ func handle(pool *pgxpool.Pool, w http.ResponseWriter, r *http.Request) {
 		return err
 	})
 
-	// SQLSTATE classes 22 and 23 are invalid data and violated constraints.
-	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok && (refusal.Code[:2] == "22" || refusal.Code[:2] == "23") {
+	// A retry cannot fix invalid data (SQLSTATE class 22), or a NOT NULL (23502) or CHECK (23514) violation.
+	// Other errors are retried. For example, another event may insert the row that a foreign key needs.
+	refusal, ok := errors.AsType[*pgconn.PgError](err)
+	if ok && (refusal.Code[:2] == "22" || refusal.Code == "23502" || refusal.Code == "23514") {
 		http.Error(w, refusal.Message, http.StatusUnprocessableEntity)
 	} else if err != nil {
 		log.Print(err)
-		w.WriteHeader(http.StatusInternalServerError)
+		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}
 }

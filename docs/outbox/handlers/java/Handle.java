@@ -33,9 +33,10 @@ public class Handle {
             } catch (IOException | IllegalArgumentException unreadable) {
                 request.status(422).result("the payload has no id");
             } catch (SQLException error) {
-                // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
-                if (!String.valueOf(error.getSQLState()).matches("2[23]...")) throw error;
-                request.status(422).result(error.getMessage());
+                // A retry cannot fix invalid data (SQLSTATE class 22), or a NOT NULL (23502) or CHECK (23514) violation.
+                // Other errors are retried. For example, another event may insert the row that a foreign key needs.
+                boolean isBadEvent = String.valueOf(error.getSQLState()).matches("22...|23502|23514");
+                request.status(isBadEvent ? 422 : 500).result(error.getMessage());
             }
         }).start("127.0.0.1", Integer.parseInt(System.getenv("PORT")));
     }

@@ -30,9 +30,11 @@ app.post("/events", checkToken, express.json({ limit: "1mb" }), async (request, 
     await database.query("commit");
   } catch (error) {
     database.release(true); // Closing the connection rolls back.
-    // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
-    if (error instanceof pg.DatabaseError && /^2[23]/.test(error.code ?? "")) return response.status(422).json(error.message);
-    throw error;
+    if (!(error instanceof pg.DatabaseError)) throw error;
+    // A retry cannot fix invalid data (SQLSTATE class 22), or a NOT NULL (23502) or CHECK (23514) violation.
+    // Other errors are retried. For example, another event may insert the row that a foreign key needs.
+    const isBadEvent = /^(22...|23502|23514)$/.test(error.code ?? "");
+    return response.status(isBadEvent ? 422 : 500).json(error.message);
   }
   database.release();
   response.sendStatus(204);

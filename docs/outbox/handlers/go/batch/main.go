@@ -76,7 +76,7 @@ func handle(pool *pgxpool.Pool, w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusUnprocessableEntity)
 	} else if err != nil {
 		log.Print(err)
-		w.WriteHeader(http.StatusInternalServerError)
+		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}
 }
 
@@ -112,9 +112,10 @@ func apply(ctx context.Context, tx pgx.Tx, events []cloudEvent) error {
 }
 
 func isBadEvent(err error) bool {
-	// SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+	// A retry cannot fix invalid data (SQLSTATE class 22), or a NOT NULL (23502) or CHECK (23514) violation.
+	// Other errors are retried. For example, another event may insert the row that a foreign key needs.
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return refusal.Code[:2] == "22" || refusal.Code[:2] == "23"
+		return refusal.Code[:2] == "22" || refusal.Code == "23502" || refusal.Code == "23514"
 	}
 	return errors.Is(err, errNoID)
 }
