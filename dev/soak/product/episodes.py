@@ -1,5 +1,6 @@
 """Chooses and runs episodes. An episode is a few overlapping actions, followed by a recovery."""
 
+import itertools
 import time
 import traceback
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ from harness.processes import SoakError, Supervisor, log
 from . import faults, handler_faults, operations
 from .action import Action
 from .judge import Judge
-from .plan import Plan
+from .plan import SERVICES, Plan
 from .system import ROLES
 
 KINDS = {kind.kind(): kind for kind in faults.KINDS + handler_faults.KINDS + operations.KINDS}
@@ -28,6 +29,11 @@ BESIDE_UPGRADE = [
     "crash-handler",
     "pause-outbox",
 ]
+# These run only in episodes that are planned for them.
+NEVER_DRAWN = ["upgrade", "fail-provider"]
+# Each cycle has one long `slow-burst` and one `fail-provider` among its first episodes. A random draw would rarely
+# make them long enough, or leave the other keys healthy.
+EPISODES_PER_CYCLE = 12
 REPLICA_FAULTS = ["kill", "freeze"]
 ACTIONS_PER_EPISODE = 9
 LATEST_START = 20
@@ -74,7 +80,7 @@ class Period:
 
 def random_episodes(plan: Plan) -> Iterator[list[str]]:
     random = Random(plan.seed)
-    kinds = [name for name, kind in KINDS.items() if kind.targets(plan) and name != "upgrade"]
+    kinds = [name for name, kind in KINDS.items() if kind.targets(plan) and name not in NEVER_DRAWN]
 
     def choose(names: list[str], count: int, durations: list[int]) -> list[str]:
         starts = sorted(random.randint(0, LATEST_START) for _ in range(count))
@@ -85,9 +91,13 @@ def random_episodes(plan: Plan) -> Iterator[list[str]]:
 
     if plan.starts_on_previous:
         yield ["10 20 upgrade brew", *choose(BESIDE_UPGRADE, 4, DURATIONS)]
-    while True:
+    for position in itertools.cycle(range(EPISODES_PER_CYCLE)):
         style = random.random()
-        if style < 0.1:
+        if position == 1:
+            yield choose(["slow-burst"], 1, [LONG_SECONDS])
+        elif position == 3:
+            yield [f"0 {LONG_SECONDS} fail-provider {service}" for service in SERVICES]
+        elif style < 0.1:
             local = [name for name in kinds if KINDS[name].is_local]
             yield choose(local, 1, [LOCAL_SECONDS]) + choose(local, ACTIONS_PER_EPISODE - 1, DURATIONS)
         elif style < 0.17:

@@ -1,6 +1,7 @@
 """A service of the chain. Usage: handler.py NAME PORT CONTROL_FILE [NEXT_TOPIC]
 
 The control file is JSON. It has the primary's URL, and the fault of each faulty key.
+The fault `fail-once` concerns all keys, so it is stored under `*`.
 """
 
 import json
@@ -20,8 +21,13 @@ from psycopg.types.json import Jsonb
 NAME, PORT, CONTROL_FILE, *NEXT_TOPICS = sys.argv[1:]
 # The receiver waits two seconds for proof, so some late commits are in time.
 MAX_LATE_SECONDS = 3
+SLOW_EVENT_SECONDS = 0.05
+# The receiver retries a failure from memory only if it took less than a second.
+SLOW_FAILURE_SECONDS = 3
+EVENTS_PER_SINGLE_FAILURE = 50
 
 app = Flask(__name__)
+failed_ids: set[str] = set()
 
 
 @app.post("/events")
@@ -37,6 +43,11 @@ def handle() -> tuple[str, int]:
             return f"poisoned {event['key']}/{event['number']}", 422
     if faults & {"reject", "fail"}:
         return "an injected fault", 422 if "reject" in faults else 500
+    if "fail-slowly" in faults or take_single_failure(events):
+        time.sleep(SLOW_FAILURE_SECONDS)
+        return "the provider timed out", 500
+    if "apply-slowly" in faults:
+        time.sleep(SLOW_EVENT_SECONDS)
     if "commit-late" in faults:
         Timer(random.uniform(0, MAX_LATE_SECONDS), apply, [events]).start()
         return "", 204
@@ -50,6 +61,20 @@ def handle() -> tuple[str, int]:
 
 def control() -> Any:
     return json.loads(Path(CONTROL_FILE).read_text())
+
+
+def take_single_failure(events: dict[str, Any]) -> bool:
+    """Returns whether the request must fail. No event causes that twice, so its first retry succeeds."""
+    if control()["faults"].get("*") != "fail-once":
+        return False
+
+    chosen = {
+        event_id
+        for event_id, event in events.items()
+        if event["number"] % EVENTS_PER_SINGLE_FAILURE == 0 and event_id not in failed_ids
+    }
+    failed_ids.update(chosen)
+    return bool(chosen)
 
 
 @cache

@@ -1,15 +1,37 @@
-"""Faults of the handlers, each with its operator's remedy. A target is `SERVICE:KEY`."""
+"""Faults of the handlers, each with its operator's remedy. Most targets are `SERVICE:KEY`."""
 
 import json
-from contextlib import suppress
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 import psycopg
 
 from .action import Action
+from .faults import Burst
 from .ledger import Skip
 from .plan import SERVICES, Plan
 from .sources import source_of
+from .system import System
 from .writers import append
+
+# The inverse of the handler's SLOW_EVENT_SECONDS.
+SLOW_EVENTS_PER_SECOND = 20
+# At this rate, the slowly failing first attempts take 9 of each receiver's 16 slots.
+PROVIDER_EVENTS_PER_SECOND = 6
+
+
+@contextmanager
+def inject(system: System, service: str, keys: list[str], fault: str) -> Iterator[None]:
+    faults = system.handlers[service].faults
+    faults.update(dict.fromkeys(keys, fault))
+    system.write_files()
+
+    yield
+
+    for key in keys:
+        del faults[key]
+    system.write_files()
 
 
 class Fail(Action):
@@ -34,12 +56,8 @@ class Fail(Action):
         return self.target.partition(":")[2]
 
     def run(self) -> None:
-        faults = self.system.handlers[self.service].faults
-        faults[self.key] = self.fault
-        self.system.write_files()
-        self.wait()
-        del faults[self.key]
-        self.system.write_files()
+        with inject(self.system, self.service, [self.key], self.fault):
+            self.wait()
 
     def failed_rows(self, error_ending: str) -> frozenset[int]:
         status = self.system.try_operate(self.service, "brew inbox status --json").stdout
@@ -99,6 +117,49 @@ class PoisonThenSkip(Fail):
             self.system.try_operate(self.service, f"brew inbox skip {row} --why soak")
 
 
+class SlowBurst(Burst):
+    """The burst's key is slow at `first`. The padding ends there, so the burst cannot fill a window at `second`."""
+
+    def claims(self) -> set[str]:
+        return {self.target, f"first:{self.target}"}
+
+    def run(self) -> None:
+        with inject(self.system, "first", [self.target], "apply-slowly"):
+            super().run()
+            self.wait()
+
+    def write(self, database: psycopg.Connection) -> None:
+        """Small events occupy the handler for the whole action, while the large ones behind them fill the window."""
+        for _ in range(self.seconds * SLOW_EVENTS_PER_SECOND):
+            append(database, self.target)
+        super().write(database)
+
+
+class FailProvider(Action):
+    """Each of the provider's keys gets one event, which keeps failing slowly. The duration starts after the last one.
+
+    It must not share an episode with an action that destroys events, because no later event would let a key catch up.
+    """
+
+    is_local = True
+
+    def run(self) -> None:
+        keys = self.system.plan.provider_keys(self.target)
+        with inject(self.system, self.target, keys, "fail-slowly"):
+            self._write(keys)
+
+            # The single failures start now, so that their retries compete with those of all the provider's keys.
+            with inject(self.system, self.target, ["*"], "fail-once"):
+                self.wait()
+
+    def _write(self, keys: list[str]) -> None:
+        with suppress(psycopg.OperationalError), self.system.connect(source_of(keys[0]).name) as database:
+            for key in keys:
+                with database.transaction():
+                    append(database, key)
+                time.sleep(1 / PROVIDER_EVENTS_PER_SECOND)
+
+
 class CrashHandler(Action):
     def claims(self) -> set[str]:
         return {f"handler {self.target}"}
@@ -117,5 +178,7 @@ KINDS: list[type[Action]] = [
     RejectThenRedrive,
     CommitLate,
     PoisonThenSkip,
+    SlowBurst,
+    FailProvider,
     CrashHandler,
 ]

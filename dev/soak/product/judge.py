@@ -47,7 +47,7 @@ class Judge:
         self.system = system
         self.prometheus = prometheus
         self.ledger = Ledger(system)
-        self.flows = {name: {key: Flow() for key in system.plan.key_names()} for name in SERVICES}
+        self.flows = {name: {key: Flow() for key in system.plan.judged_keys()} for name in SERVICES}
         # The keys that the episode's actions cannot delay.
         self.healthy_keys: set[str] = set()
         self.alerts: set[Alert] = set()
@@ -149,11 +149,13 @@ class Judge:
         return alert.has_short_ranges or (alert.name == "ConsumerTriesAgain" and is_one_key)
 
     def _complaints(self, target: Heads) -> Iterator[str]:
+        # Each of the writers' keys must have had an event. A provider's key has none until its fault runs.
+        minimum = dict.fromkeys(self.system.plan.key_names(), 1)
         behind = [
             f"{key} is at event {flow.head} of {target[key]} in {service}"
             for service, flows in self.flows.items()
             for key, flow in flows.items()
-            if flow.head < max(target[key], 1)
+            if flow.head < max(target[key], minimum.get(key, 0))
         ]
         alerts = sorted(f"{alert.name} ({alert.subject})" for alert in self.alerts if alert.has_short_ranges)
         if behind:

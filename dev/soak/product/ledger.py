@@ -7,6 +7,7 @@ from itertools import zip_longest
 import psycopg
 
 from .plan import SERVICES
+from .sources import source_of
 from .system import System
 
 # The highest event number of each key.
@@ -48,13 +49,12 @@ class Ledger:
     def written_heads(self, may_be_stale: bool = False) -> Heads:
         heads: Heads = {}
         for source in self.system.sources:
-            heads |= self._heads(
-                source.name, "written where due_at <= now()", source.key_names(), may_be_stale
-            )
+            keys = [key for key in self.system.plan.judged_keys() if source_of(key) is source]
+            heads |= self._heads(source.name, "written where due_at <= now()", keys, may_be_stale)
         return heads
 
     def applied_heads(self, service: str, may_be_stale: bool = False) -> Heads:
-        return self._heads(service, "effects where true", self.system.plan.key_names(), may_be_stale)
+        return self._heads(service, "effects where true", self.system.plan.judged_keys(), may_be_stale)
 
     def first_wrong_event(self) -> str | None:
         """Each key's effects must be the start of its history. The history is read last, so it has every effect."""

@@ -10,6 +10,8 @@ from harness.processes import SoakError
 from .sources import SOURCES
 
 SERVICES = ["first", "second"]
+# Each of two receivers gets half. Its four retry slots then need 90 seconds to try every key once.
+PROVIDER_KEYS_PER_SERVICE = 240
 
 
 @dataclass
@@ -42,4 +44,12 @@ class Plan:
         return "".join(f"{name} = {json.dumps(value, indent=2)}\n" for name, value in asdict(self).items())
 
     def key_names(self) -> list[str]:
+        """Returns the keys that the writers use all the time."""
         return [key for name in self.sources for key in SOURCES[name].key_names()]
+
+    def provider_keys(self, service: str) -> list[str]:
+        """Returns the keys for which `service` calls an external provider. Only `fail-provider` writes to them."""
+        return [f"{self.sources[0]}-{service}-{number}" for number in range(PROVIDER_KEYS_PER_SERVICE)]
+
+    def judged_keys(self) -> list[str]:
+        return self.key_names() + [key for service in SERVICES for key in self.provider_keys(service)]
