@@ -158,7 +158,8 @@ impl Consumer {
     /// An error from `apply` is handled according to its kind:
     ///
     /// * After a [conflict](ApplyError::Conflict), or while the database is [unavailable](ApplyError::Unavailable), the
-    ///   batch is retried with backoff. The member keeps its partitions meanwhile.
+    ///   batch is retried with backoff. The member keeps its partitions meanwhile. A batch that keeps failing is split,
+    ///   until the log names the record that fails.
     /// * After [bad data](ApplyError::Data), the batch is split until the bad record is isolated and dead-lettered.
     ///
     /// If `dead_letter_aggregates_wait` is set, `on_dead_letter` is called for each record that `decode` or `apply`

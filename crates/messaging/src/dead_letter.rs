@@ -128,7 +128,8 @@ impl DeadLetters {
             let Some((Some(ack), topic)) = acks.next() else { return true };
             let record = R::borrow(record);
             let trace_id = trace_id_of(record);
-            tracing::warn!(place = %record.place(), trace_id, reason, "record sent to the dead-letter topic");
+            let key = record.aggregate();
+            tracing::warn!(place = %record.place(), key, trace_id, reason, "record sent to the dead-letter topic");
             record_span(record, topic, *ack, &sender, started);
             false
         });

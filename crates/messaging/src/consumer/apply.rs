@@ -1,6 +1,6 @@
-//! Applies one batch. Retries it after a transient error, and splits it to isolate a bad record.
+//! Applies one batch. Retries it after a transient error, and splits it to find a record that fails.
 
-use std::{fmt::Display, future::Future, sync::Arc};
+use std::{fmt::Display, future::Future, sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
@@ -11,6 +11,9 @@ use crate::{
 };
 
 use super::{Progress, Step, backoff, source::Source};
+
+/// Records that have failed this often in a row are split, because one of them may be the cause.
+const SPLIT_AFTER_FAILURES: u32 = 3;
 
 /// The reason why a batch was not applied. The batch has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -94,6 +97,7 @@ where
     // A stack of the slices of the batch that are still to be applied. A failed slice may be split in two.
     let mut parts: Vec<&[Item<'_, T>]> = vec![&items];
     let mut delays = backoff();
+    let mut failures = 0;
     while let Some(part) = parts.pop() {
         if part.is_empty() {
             continue;
@@ -113,16 +117,19 @@ where
             Ok(Progress::Applied(held)) => {
                 io.source.stepped(&steps);
                 delays = backoff();
+                failures = 0;
                 dead_letters += io.write_blocked(part, held).await?;
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
-                // If the attempt timed out, retry the slice in two halves, because it may be too large for a slow
-                // handler. After any other failure, `first` is empty and the whole slice is retried.
-                let (first, rest) =
-                    part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
-                parts.extend([rest, first]);
                 let delay = delays.next().unwrap_or_default();
-                tracing::warn!(%error, trace_id, records = part.len(), ?delay, "failed to apply the batch; retrying");
+                log_retry(part, &error, trace_id, delay);
+
+                // A slice that has timed out may be too large for a slow handler.
+                failures += 1;
+                let must_split = failures >= SPLIT_AFTER_FAILURES || started.elapsed() >= APPLY_TIMEOUT;
+                let (first, rest) = part.split_at(if must_split { part.len() / 2 } else { 0 });
+                parts.extend([rest, first]);
+
                 if io.source.wait(delay, io.shutdown).await? {
                     return Ok(Applied::Stopped);
                 }
@@ -169,6 +176,15 @@ where
         }
     }
     Ok(Applied::All { dead_letters })
+}
+
+fn log_retry<T>(part: &[Item<'_, T>], error: &ApplyError, trace_id: Option<String>, delay: Duration) {
+    let alone = part.first().filter(|_| part.len() == 1).map(|(_, record)| record);
+    let key = alone.and_then(|record| record.aggregate());
+    let place = alone.map(|record| tracing::field::display(record.place()));
+
+    let records = part.len();
+    tracing::warn!(%error, key, place, trace_id, records, ?delay, "failed to apply the batch; retrying");
 }
 
 impl BatchIo<'_> {
