@@ -29,7 +29,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // A service spawns `run` instead of `drain`.
     Relay::new(&url, &kafka).drain().await?;
-    Consumer::new("reminders", &db, &kafka, &[TOPIC]).drain(each(remind)).await?;
+    let consumer = Consumer::new("reminders", &db, &kafka, &[TOPIC]);
+    consumer.event_id_header("event-id").isolate_failures().drain(each(remind)).await?;
     Ok(())
 }
 

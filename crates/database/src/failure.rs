@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use sea_orm::{DbErr, RuntimeErr};
+use sea_orm::{DbErr, RuntimeErr, SqlxError};
 
 /// The class of a database error, which determines whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +21,21 @@ pub enum Failure {
 #[must_use]
 pub fn failure(error: &DbErr) -> Failure {
     sqlstate(error).map_or(Failure::Unavailable, |code| by_sqlstate(&code))
+}
+
+/// Whether `error` can come from one event's content, although [`failure`] classifies it as retryable. Such errors
+/// are those that PL/pgSQL raises (SQLSTATE class P0), a missing row and a failed conversion.
+#[must_use]
+pub fn is_event_error(error: &DbErr) -> bool {
+    match error {
+        DbErr::RecordNotFound(_) | DbErr::RecordNotInserted | DbErr::RecordNotUpdated => true,
+        DbErr::TryIntoErr { .. } | DbErr::Type(_) | DbErr::Json(_) => true,
+        DbErr::Exec(RuntimeErr::SqlxError(driver)) | DbErr::Query(RuntimeErr::SqlxError(driver)) => {
+            matches!(**driver, SqlxError::RowNotFound | SqlxError::ColumnDecode { .. })
+                || sqlstate(error).is_some_and(|code| code.starts_with("P0"))
+        }
+        _ => false,
+    }
 }
 
 /// Returns `None` unless Postgres has reported the error.

@@ -2,7 +2,7 @@
 
 pub use crate::{
     connection_string::schema::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
-    failure::sqlstate,
+    failure::{is_event_error, sqlstate},
     traced::TracedStatement,
 };
 

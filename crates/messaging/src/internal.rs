@@ -6,7 +6,7 @@ pub use crate::{
     consumer::{manual::ManualMember, tracking::gap_of},
     headers::Exact,
     missing_topics::{TopicGroup, create_missing_topics, forbids_topic_creation},
-    processing::{count_retry, report_gaps, start_span, trace_id_of},
+    processing::{count_retry, report_gaps, report_stuck_keys, start_span, trace_id_of},
     producer::extra_clients,
     reader::{has_records, peek},
     redrive::{Redrive, redrive_to},

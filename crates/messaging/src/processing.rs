@@ -154,6 +154,12 @@ pub fn report_gaps(group: &str, partitions: usize) {
     GAPS.record(partitions as f64, &[KeyValue::new("group", group.to_owned())]);
 }
 
+/// Exports the number of keys whose next event `group` cannot apply.
+pub fn report_stuck_keys(group: &str, reason: &'static str, keys: usize) {
+    let labels = [KeyValue::new("group", group.to_owned()), KeyValue::new("reason", reason)];
+    metrics::gauge(&catalogue::CONSUMER_STUCK).record(keys as f64, &labels);
+}
+
 /// Starts the span in which an event is processed, and makes it the parent in the envelope's trace context.
 pub fn start_span(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
     let event_id = envelope.event_id.0.to_string();

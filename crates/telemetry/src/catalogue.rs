@@ -241,11 +241,8 @@ pub const KAFKA_THROTTLED: Metric = counter(
     &[],
 );
 /// The number of keys that inbox-receiver cannot deliver.
-pub const CONSUMER_STUCK: Metric = gauge(
-    "brew_consumer_stuck_keys",
-    "Keys for which inbox-receiver cannot deliver the next event.",
-    &["group", "reason"],
-);
+pub const CONSUMER_STUCK: Metric =
+    gauge("brew_consumer_stuck_keys", "Keys whose next event a consumer cannot apply.", &["group", "reason"]);
 /// A receiver's waiting events.
 pub const CONSUMER_WAITING: Metric = gauge(
     "brew_consumer_waiting_events",

@@ -1,8 +1,9 @@
 //! The consumer loop. It handles each batch in one transaction, which inserts the event ids into the inbox and applies
 //! the new events.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use events::header;
 use inbox::Arrival;
 use messaging::{ApplyError, HeldBack, Offsets, Processing, Progress, Step};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
@@ -12,6 +13,9 @@ use super::{
     Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received, catch_up::CatchUp,
 };
 use crate::CancellationToken;
+
+/// The delays between the attempts of an event that fails alone. The member's other records wait meanwhile.
+const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 
 /// A handler that applies a whole batch of events in one transaction, so it can use one statement for all of them.
 #[expect(async_fn_in_trait, reason = "the loop is generic, so it is Send wherever the handler is")]
@@ -138,7 +142,14 @@ impl Consumer {
     ) -> Result<Consumption, messaging::Error> {
         let decode = |record: &Received| self.decode(handler, record);
         let process = |records, steps| self.process(handler, records, steps);
-        consumer.run_with_steps(decode, process, |record| self.block_aggregate(record), shutdown).await
+        let consume =
+            consumer.run_with_steps(decode, process, |record| self.block_aggregate(record), shutdown);
+
+        let Some(isolation) = &self.isolation else { return consume.await };
+        tokio::select! {
+            consumed = consume => consumed,
+            never = isolation.report_outages(self.name) => match never {},
+        }
     }
 
     pub(super) fn decode<H: BatchHandler>(
@@ -170,7 +181,7 @@ impl Consumer {
             return Ok(database::with_timeout(self.take_steps_alone(&steps)).await.map_err(Failure::from)?);
         }
 
-        let mut progress = self.apply(handler, &records, &steps).await?;
+        let mut progress = self.apply_or_isolate(handler, &records, &steps).await?;
         if self.options.dead_letter_aggregates_wait
             && let Progress::Applied(held) = &mut progress
         {
@@ -179,35 +190,72 @@ impl Consumer {
         Ok(progress)
     }
 
+    /// The caller splits the batch after an [`ApplyError::Data`], and dead-letters a single record.
+    async fn apply_or_isolate<H: BatchHandler>(
+        &self,
+        handler: &H,
+        records: &[Arc<Option<Decoded<H::Event>>>],
+        steps: &[Step],
+    ) -> Result<Progress, ApplyError> {
+        let mut delays = QUICK_DELAYS.into_iter();
+        loop {
+            let failure = match self.apply(handler, records, steps).await {
+                Err(failure) if failure.is_event_error => failure,
+                result => return Ok(result?),
+            };
+            let (Some(isolation), ApplyError::Unavailable(reason)) = (&self.isolation, &failure.error) else {
+                return Err(failure.error);
+            };
+            log_event_error(records, reason);
+
+            let [record] = records else { return Err(ApplyError::Data(reason.clone())) };
+            let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else {
+                return Err(failure.error);
+            };
+
+            match delays.next().filter(|_| !isolation.failures().has_bad_key(envelope, first_place)) {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => return Err(isolation.judge(envelope, first_place, reason)),
+            }
+        }
+    }
+
     /// Applies `records` and takes `steps` in one transaction.
     pub(super) async fn apply<H: BatchHandler>(
         &self,
         handler: &H,
         records: &[Arc<Option<Decoded<H::Event>>>],
         steps: &[Step],
-    ) -> Result<Progress, ApplyError> {
+    ) -> Result<Progress, Failure> {
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
         // Each attempt at the batch overwrites the envelopes' trace context with its own spans. Work on copies, so that
         // a retry starts from the original trace context.
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));
-        let (mut output, mut behind) = (None, None);
+
+        let mut output = None;
+        let mut behind = None;
+        let mut is_event_error = false;
         let attempts = async {
             let transacted = match self.transact(handler, &wanted, &envelopes, steps, false).await {
-                Err(Failure(ApplyError::Conflict(_))) => {
-                    self.transact(handler, &wanted, &envelopes, steps, true).await?
+                Err(Failure { error: ApplyError::Conflict(_), .. }) => {
+                    self.transact(handler, &wanted, &envelopes, steps, true).await
                 }
-                first => first?,
+                first => first,
             };
             match transacted {
-                Transacted::Committed(accepted, result) => {
+                Ok(Transacted::Committed(accepted, result)) => {
                     output = result;
                     Ok(accepted)
                 }
-                Transacted::Behind(offsets) => {
+                Ok(Transacted::Behind(offsets)) => {
                     behind = Some(offsets);
                     Err(Failure::retry("the database is behind the consumer"))
+                }
+                Err(failure) => {
+                    is_event_error = failure.is_event_error;
+                    Err(failure)
                 }
             }
         };
@@ -215,7 +263,13 @@ impl Consumer {
         if let Some(offsets) = behind {
             return Ok(Progress::Behind(offsets));
         }
-        let accepted = accepted?;
+        let accepted = accepted.map_err(|error| Failure { error, is_event_error })?;
+
+        if let Some(isolation) = &self.isolation {
+            let mut failures = isolation.failures();
+            let new = wanted.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
+            new.for_each(|(one, _)| failures.record_success(&one.envelope, &one.first_place));
+        }
 
         let outcomes = wanted.iter().zip(&accepted).map(|(one, accepted)| Outcome {
             envelope: &one.envelope,
@@ -243,8 +297,8 @@ impl Consumer {
         let arrivals: Vec<_> =
             records.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
 
-        let tx = handler.begin(&self.db).await?;
-        if let Some(offsets) = self.take_steps(&tx, steps).await? {
+        let tx = handler.begin(&self.db).await.map_err(Failure::of_own_statement)?;
+        if let Some(offsets) = self.take_steps(&tx, steps).await.map_err(Failure::of_own_statement)? {
             return Ok(Transacted::Behind(offsets));
         }
         let accepted = inbox::accept(&tx, self.name, &arrivals).await?;
@@ -265,7 +319,10 @@ impl Consumer {
                 sea_orm::ConnectionTrait::execute_unprepared(&tx, "select").await?;
             }
         }
-        tx.commit().await?;
+
+        // A deferred trigger raises its error here.
+        let convert = if events.is_empty() { Failure::of_own_statement } else { Failure::from };
+        tx.commit().await.map_err(convert)?;
         Ok(Transacted::Committed(accepted, output))
     }
 
@@ -279,6 +336,19 @@ impl Consumer {
             record.outbox_id(),
         )
         .await;
-        noted.map_err(|error| Failure::from(error).0)
+        noted.map_err(|error| Failure::from(error).error)
     }
+}
+
+/// The consumer loop logs only what it retries or dead-letters, so an error that passes would go unnoticed.
+fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &str) {
+    let mut events = records.iter().flat_map(Arc::as_ref);
+    let trace_id = events.find_map(|one| one.envelope.trace.get(header::TRACEPARENT)?.split('-').nth(1));
+
+    tracing::warn!(
+        error,
+        trace_id,
+        records = records.len(),
+        "failed to apply the batch; isolating the event"
+    );
 }

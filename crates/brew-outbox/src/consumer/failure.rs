@@ -2,37 +2,55 @@
 
 use std::fmt::Display;
 
+use database::internal::{is_event_error, sqlstate};
 use messaging::ApplyError;
 use sea_orm::DbErr;
 
 /// The reason why a handler did not apply an event. The `?` operator converts a database error into this type. After a
 /// constraint violation or invalid data, the event becomes a dead letter. After any other database error, the event is
-/// retried.
+/// retried, unless the consumer [isolates](super::Consumer::isolate_failures) that error.
 #[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct Failure(#[from] pub(super) ApplyError);
+#[error("{error}")]
+pub struct Failure {
+    pub(super) error: ApplyError,
+    /// Whether this is one of the handler's errors that [`super::Consumer::isolate_failures`] lists.
+    pub(super) is_event_error: bool,
+}
 
 impl Failure {
     /// Creates a failure after which the event is retried indefinitely, with pauses of up to five seconds. Later events
     /// wait until it has been applied.
     pub fn retry(why: impl Display) -> Self {
-        Self(ApplyError::Unavailable(why.to_string()))
+        ApplyError::Unavailable(why.to_string()).into()
     }
 
     /// Creates a failure that sends the event to the dead-letter topic, with `why` as the reason.
     pub fn dead_letter(why: impl Display) -> Self {
-        Self(ApplyError::Data(why.to_string()))
+        ApplyError::Data(why.to_string()).into()
+    }
+
+    /// Converts the error of a statement that the consumer runs for itself. No handler's event is to blame for it.
+    pub(super) fn of_own_statement(error: DbErr) -> Self {
+        Self { is_event_error: false, ..error.into() }
+    }
+}
+
+impl From<ApplyError> for Failure {
+    fn from(error: ApplyError) -> Self {
+        Self { error, is_event_error: false }
     }
 }
 
 impl From<DbErr> for Failure {
     fn from(error: DbErr) -> Self {
-        if database::internal::sqlstate(&error).as_deref() == Some("25P02") {
+        if sqlstate(&error).as_deref() == Some("25P02") {
             return Self::dead_letter("the handler ignored a database error, which aborted its transaction");
         }
         match database::failure(&error) {
-            database::Failure::Conflict => Self(ApplyError::Conflict(error.to_string())),
-            database::Failure::Unavailable => Self::retry(error),
+            database::Failure::Conflict => ApplyError::Conflict(error.to_string()).into(),
+            database::Failure::Unavailable => {
+                Self { is_event_error: is_event_error(&error), ..Self::retry(error) }
+            }
             database::Failure::Data => Self::dead_letter(error),
         }
     }
@@ -41,7 +59,7 @@ impl From<DbErr> for Failure {
 impl From<inbox::Error> for Failure {
     fn from(error: inbox::Error) -> Self {
         match error {
-            inbox::Error::Accept(source) | inbox::Error::Waits(source) => source.into(),
+            inbox::Error::Accept(source) | inbox::Error::Waits(source) => Self::of_own_statement(source),
             other => Self::retry(telemetry::chain(&other)),
         }
     }
@@ -59,6 +77,6 @@ impl From<crate::Error> for Failure {
 
 impl From<Failure> for ApplyError {
     fn from(failure: Failure) -> Self {
-        failure.0
+        failure.error
     }
 }

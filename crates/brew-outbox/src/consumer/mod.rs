@@ -4,9 +4,13 @@ mod batch;
 mod catch_up;
 mod each;
 mod failure;
+mod isolation;
 mod offsets;
 
-use std::num::{NonZeroU64, NonZeroUsize};
+use std::{
+    num::{NonZeroU64, NonZeroUsize},
+    sync::Arc,
+};
 
 use messaging::admin::{self, TopicSpec};
 use sea_orm::DatabaseConnection;
@@ -29,6 +33,8 @@ pub struct Consumer {
     db: DatabaseConnection,
     kafka: KafkaOptions,
     event_id_header: Option<&'static str>,
+    /// `None` unless the consumer isolates failures.
+    isolation: Option<Arc<isolation::Isolation>>,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
     /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Pruning is
@@ -67,7 +73,15 @@ impl Consumer {
             prune_every_ms: PRUNE_EVERY_MS,
             prune_chunk_rows: 1000,
         };
-        Self { name, db: db.clone(), kafka: kafka.clone(), event_id_header: None, options, inbox }
+        Self {
+            name,
+            db: db.clone(),
+            kafka: kafka.clone(),
+            event_id_header: None,
+            isolation: None,
+            options,
+            inbox,
+        }
     }
 
     /// Makes the consumer identify each event by a single header, which is given in `name`. This lets the consumer read
@@ -81,6 +95,24 @@ impl Consumer {
     #[must_use]
     pub fn event_id_header(self, name: &'static str) -> Self {
         Self { event_id_header: Some(name), ..self }
+    }
+
+    /// Keeps one failing event from holding up the other keys. An event becomes a dead letter if its handler or its
+    /// commit fails three times with one of these errors, which are otherwise retried indefinitely:
+    ///
+    /// - an exception that PL/pgSQL raises, as in a trigger (SQLSTATE class P0)
+    /// - SeaORM's errors for a missing row, such as `RecordNotUpdated`, or for a failed conversion
+    ///
+    /// If five keys of one event type fail in a row, the consumer assumes an outage. It then retries, and makes at most
+    /// one dead letter a minute.
+    ///
+    /// The later events of a dead letter's key are held until it is applied or discarded. To apply them instead, set
+    /// `options.dead_letter_aggregates_wait` to false after this call.
+    #[must_use]
+    pub fn isolate_failures(mut self) -> Self {
+        self.isolation = Some(Arc::default());
+        self.options.dead_letter_aggregates_wait = true;
+        self
     }
 
     /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates any missing dead-letter

@@ -4,6 +4,7 @@
 mod encoding;
 mod event_ids;
 mod grants;
+mod isolation;
 mod restore;
 mod timers;
 
