@@ -75,6 +75,12 @@ impl Service {
         let pruning = inbox::run_pruner(db.clone(), A::NAME, inbox, retention, is_checked, stop.clone());
         self.tasks.spawn("inbox", pruning);
 
+        let mut reader = Consumer::with_options(A::NAME, &db, &kafka, consumer.clone());
+        if self.isolates_failures {
+            reader = reader.isolate_failures();
+            reader.options.dead_letter_aggregates_wait = consumer.dead_letter_aggregates_wait;
+        }
+
         health.not_ready("topics", "not checked yet");
         if !A::READY_WITHOUT_KAFKA {
             health.not_ready("restore check", "the database has not been compared with Kafka yet");
@@ -92,8 +98,7 @@ impl Service {
             health.ready("restore check");
 
             let handler = Handler(app);
-            let consumer = Consumer::with_options(A::NAME, &db, &kafka, consumer);
-            handler.0.finished(&consumer.consume(&handler, mode, stop.clone()).await?);
+            handler.0.finished(&reader.consume(&handler, mode, stop.clone()).await?);
             stop.cancel();
             Ok::<(), messaging::Error>(())
         });

@@ -5,6 +5,8 @@
 
 mod consumer;
 mod grpc;
+#[doc(hidden)]
+pub mod internal;
 mod program;
 mod service;
 

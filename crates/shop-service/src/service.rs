@@ -18,6 +18,9 @@ pub struct Service {
     pub new_events: Wake,
     /// The token that stops the service's tasks. It is cancelled at shutdown, and when the consumer has finished.
     pub stop: CancellationToken,
+    /// The setting `consumer.isolate_failures`.
+    #[doc(hidden)]
+    pub isolates_failures: bool,
     pub(crate) health: Health,
 }
 
@@ -44,7 +47,7 @@ impl Service {
         if outbox.notify {
             tasks.spawn("notify", outbox::notify(db.clone(), new_events.clone(), stop.clone()));
         }
-        Ok(Self { db, tasks, new_events, stop, health })
+        Ok(Self { db, tasks, new_events, stop, isolates_failures: false, health })
     }
 
     /// Keeps the service unready until `guard` can verify tokens.

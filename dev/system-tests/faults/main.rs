@@ -8,7 +8,7 @@ mod shop;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use shop::{BREW, GATEWAY, ORDERS, PAYMENTS, Shop};
+use shop::{BREW, GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
 use testkit::{Broker, Server};
 use tokio::sync::Mutex;
 
@@ -68,6 +68,66 @@ async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
                   where id between 6 and 25 and cause = 'timed_out'
                     and at - created_at between interval '60 seconds' and interval '70 seconds'";
     shop.await_count(ORDERS, waited, 20).await;
+}
+
+/// The failing orders time out after a minute, and their cancellations fail too.
+#[tokio::test]
+async fn other_orders_complete_while_one_in_a_hundred_fails_for_three_minutes() {
+    let _cpu = CPU.lock().await;
+    let (server, broker) = tokio::join!(Server::start(), Broker::start());
+    let shop = open(&server, &broker).await;
+    shop.customers.load(10, SECOND).await;
+    shop.assert_all_complete(10).await;
+
+    shop.refuse(INVENTORY, "reservations", "new.order_id like '%00'").await;
+    shop.customers.load(3600, 180 * SECOND).await;
+    shop.await_count(ORDERS, "orders where status = 'completed'", 3610 - 36).await;
+    let p99 = "
+        select (extract(epoch from percentile_disc(0.99) within group (order by at - created_at)) * 1000)::bigint
+          from orders join order_history on order_id = id where to_status = 'completed' and id > 10";
+    println!("the other orders have a p99 of {} ms", shop.database(ORDERS).number(p99).await);
+    assert!(shop.dead_letters(INVENTORY).await > 36 + 5, "too few cancellations failed");
+
+    shop.fix(INVENTORY).await;
+    shop.brew("dlq redrive --all").await;
+    shop.await_final_orders().await;
+    shop.brew("verify --wait 60s").await;
+}
+
+#[tokio::test]
+async fn faults_of_the_whole_database_make_no_dead_letter() {
+    let _cpu = CPU.lock().await;
+    let (mut server, broker) = tokio::join!(Server::start(), Broker::start());
+    let shop = open(&server, &broker).await;
+    shop.customers.load(10, SECOND).await;
+    shop.assert_all_complete(10).await;
+
+    shop.execute(INVENTORY, "alter table reservation_lines rename to dropped").await;
+    shop.customers.load(75, 15 * SECOND).await;
+    shop.execute(INVENTORY, "alter table dropped rename to reservation_lines").await;
+    shop.customers.load(25, 5 * SECOND).await;
+    shop.await_final_orders().await;
+
+    let connections = |allowed| format!("alter database inventory_service allow_connections {allowed}");
+    let disconnect =
+        "select pg_terminate_backend(pid) from pg_stat_activity where datname = 'inventory_service'";
+    shop.admin.execute(&connections(false)).await;
+    shop.admin.execute(disconnect).await;
+    shop.customers.load(75, 15 * SECOND).await;
+    shop.admin.execute(&connections(true)).await;
+    shop.customers.load(25, 5 * SECOND).await;
+    shop.await_final_orders().await;
+
+    let slow_check = "
+        create function delay() returns trigger language plpgsql
+            as $$ begin perform pg_sleep_for('15 seconds'); return new; end $$;
+        create trigger delay before update on restore_check
+           for each row when (new.incarnation <> old.incarnation) execute function delay()";
+    shop.execute(INVENTORY, slow_check).await;
+    tokio::join!(shop.customers.load(100, 20 * SECOND), server.restart());
+
+    shop.assert_all_complete(310).await;
+    assert_eq!([shop.dead_letters(INVENTORY).await, shop.dead_letters(PAYMENTS).await], [0, 0]);
 }
 
 /// The failover loses recent commits, but the events of the lost orders have already reached Kafka.

@@ -10,6 +10,7 @@ mod events;
 mod find;
 mod http_proxy;
 mod inbox_commands;
+mod isolation;
 mod journal;
 mod listeners;
 mod outbox_commands;

@@ -4,8 +4,9 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     path::{Path, PathBuf},
-    process::Output,
+    process::{Output, Stdio},
     time::Duration,
 };
 
@@ -81,6 +82,25 @@ impl Shop {
     /// method sets.
     pub async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
         self.stop(name).await;
+        self.spawn(name, overrides, Stdio::inherit());
+    }
+
+    /// Like [`Self::start`], but logs warnings to a file, and returns its path.
+    pub async fn start_with_log(&mut self, name: &'static str, overrides: &[(&str, &str)]) -> PathBuf {
+        self.stop(name).await;
+        std::fs::create_dir_all(&self.state).unwrap();
+        let path = self.state.join(format!("{name}.log"));
+        self.spawn(name, &[overrides, &[("RUST_LOG", "warn")]].concat(), File::create(&path).unwrap().into());
+        path
+    }
+
+    /// Each test has its own consumer groups. In a shared group, Kafka would first wait for the sessions of the
+    /// previous test's killed consumers to time out.
+    pub fn group(&self, service: &str) -> String {
+        format!("{service}-{}", self.addresses[service])
+    }
+
+    fn spawn(&mut self, name: &'static str, overrides: &[(&str, &str)], log: Stdio) {
         let url = |service| self.database(service).url;
         let mut settings = match name {
             PUBLISHER => vec![
@@ -95,9 +115,7 @@ impl Shop {
             _ => vec![
                 ("BREW__DATABASE__URL", url(name)),
                 ("BREW__GRPC__ADDRESS", self.addresses[name].clone()),
-                // Give each test its own consumer group. In a shared group, Kafka would first wait for the sessions of
-                // the previous test's killed consumers to time out.
-                ("BREW__CONSUMER__GROUP", format!("{name}-{}", self.addresses[name])),
+                ("BREW__CONSUMER__GROUP", self.group(name)),
             ],
         };
         settings.extend((name != GATEWAY).then(|| ("BREW__KAFKA__BROKERS", self.brokers.clone())));
@@ -110,7 +128,7 @@ impl Shop {
         ));
         let mut settings: Vec<_> = settings.iter().map(|(key, value)| (*key, value.as_str())).collect();
         settings.extend(overrides);
-        self.processes.insert(name, Service::start(&program(name), &[], &settings));
+        self.processes.insert(name, Service::logging_to(log, &program(name), &settings));
     }
 
     /// Starts `brewctl console` on this shop, and returns the process and its address.
@@ -167,6 +185,27 @@ impl Shop {
         let stdout = String::from_utf8(stdout).unwrap();
         assert!(status.success(), "brew {arguments}: {stdout}{}", String::from_utf8_lossy(&stderr));
         stdout
+    }
+
+    /// Makes each write to `table` raise an exception if `condition` holds for the row `new`, until [`Self::fix`].
+    pub async fn refuse(&self, service: &str, table: &str, condition: &str) {
+        let sql = format!(
+            "create or replace function refuse() returns trigger language plpgsql as $$ begin raise 'no milk'; end $$;
+             create trigger refuse before insert or update on {table}
+                for each row when ({condition}) execute function refuse()"
+        );
+        self.execute(service, &sql).await;
+    }
+
+    pub async fn fix(&self, service: &str) {
+        self.execute(service, "drop function refuse cascade").await;
+    }
+
+    /// The number of dead letters that `service` has written for order events.
+    pub async fn dead_letters(&self, service: &str) -> usize {
+        let topic = events::topic::dead_letter(events::topic::ORDERS, service);
+        let kafka = messaging::KafkaOptions::new(&self.brokers);
+        messaging::read_all(&kafka, &topic, Duration::from_secs(30)).await.unwrap().len()
     }
 
     /// Runs `select count(*) from {rows}` in the database of `service`.

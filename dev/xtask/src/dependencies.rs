@@ -31,7 +31,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runtime", "telemetry"),
     (
         "shop-service",
-        "auth brew-outbox database events inbox messaging outbox proto recovery runtime telemetry",
+        "auth brew-outbox database events inbox messaging outbox proto recovery runtime settings telemetry",
     ),
     ("testkit", "database events inbox messaging outbox relay runtime telemetry"),
 ];

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error, Options,
-    internal::{Config, run},
+    internal::{self, run},
     settings::Settings,
 };
 
@@ -28,7 +28,7 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
 /// # Errors
 /// Returns an error that lists every unknown key and invalid value.
 pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
-    Config::load(file).map(|config| (config.base, config.security))
+    internal::load(file).map(|config| (config.base, config.security))
 }
 
 /// Runs the service until `shutdown`, and counts the consumed events in `tally`.
@@ -42,7 +42,7 @@ pub async fn serve_with(
     tally: Arc<Tally>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    run(Config { base: settings, security: auth::Options::default() }, guard, options, tally, shutdown).await
+    run(settings.into(), guard, options, tally, shutdown).await
 }
 
 /// Runs the service until `shutdown`, and counts the consumed events in `tally`.

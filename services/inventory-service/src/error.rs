@@ -1,5 +1,6 @@
 //! The service's error type, and its conversion to consumer errors and gRPC statuses.
 
+use brew_outbox::Failure;
 use events::Sku;
 use messaging::ApplyError;
 use sea_orm::DbErr;
@@ -49,6 +50,15 @@ pub enum Error {
     /// A task of the service failed.
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Database(source) => source.into(),
+            other => ApplyError::from(other).into(),
+        }
+    }
 }
 
 impl From<Error> for ApplyError {

@@ -5,15 +5,8 @@ use std::path::Path;
 pub use crate::serve::run;
 use crate::settings::Settings;
 
-/// A new setting goes here, because a new field in [`Settings`] would break users' struct literals.
-pub struct Config {
-    pub base: Settings,
-    pub security: auth::Options,
-}
+pub type Config = shop_service::internal::Config<Settings>;
 
-impl Config {
-    pub fn load(file: Option<&Path>) -> Result<Self, settings::Error> {
-        let (base, security) = auth::load(include_str!("../config/default.toml"), file)?;
-        Ok(Self { base, security })
-    }
+pub fn load(file: Option<&Path>) -> Result<Config, settings::Error> {
+    Config::load(include_str!("../config/default.toml"), file)
 }

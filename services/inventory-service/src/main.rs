@@ -5,7 +5,7 @@ use std::sync::Arc;
 use clap::Parser;
 use inventory_service::{
     Options,
-    internal::{Config, run},
+    internal::{load, run},
     migrations,
 };
 use shop_service::Program;
@@ -36,7 +36,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let config = Config::load(args.common.config.as_deref())?;
+    let config = load(args.common.config.as_deref())?;
     let settings = &config.base;
     let program = Program {
         name: "inventory-service",

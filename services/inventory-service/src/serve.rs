@@ -35,6 +35,7 @@ pub async fn run(
     let settings = config.base;
     let listener = TcpListener::bind(settings.grpc.address).await?;
     let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
+    service.isolates_failures = config.isolate_failures;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.inventory);
     let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
 

@@ -41,6 +41,7 @@ impl From<Settings> for AllSettings {
             max_wait_ms: 3_600_000,
             max_backlog_ms: 5000,
             max_open: 100_000,
+            isolate_failures: false,
             security: auth::Options::default(),
         }
     }

@@ -2,7 +2,6 @@
 
 use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::Event;
-use messaging::ApplyError;
 use outbox::Wake;
 use sea_orm::DatabaseTransaction;
 use shop_service::Apply;
@@ -21,7 +20,7 @@ impl Apply for Handler {
     const READY_WITHOUT_KAFKA: bool = true;
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        Ok(app::apply(tx, &self.topic, batch.events).await.map_err(ApplyError::from)?)
+        Ok(app::apply(tx, &self.topic, batch.events).await?)
     }
 
     fn committed(&self, appended_events: usize, _outcomes: &[Outcome<'_>]) {

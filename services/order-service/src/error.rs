@@ -1,5 +1,6 @@
 //! The service's error type, and its conversion to gRPC statuses and consumer errors.
 
+use brew_outbox::Failure;
 use messaging::ApplyError;
 use sea_orm::DbErr;
 use tonic::Status;
@@ -73,6 +74,15 @@ impl From<Error> for Status {
                 tracing::error!(error = telemetry::chain(&error), "internal error");
                 Self::internal("internal error")
             }
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Database(source) => source.into(),
+            other => ApplyError::from(other).into(),
         }
     }
 }

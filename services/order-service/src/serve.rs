@@ -43,8 +43,10 @@ pub async fn serve_with(
         max_open: i64::try_from(settings.max_open).unwrap_or(i64::MAX),
         max_backlog: Duration::from_millis(settings.max_backlog_ms),
     });
-    let (max_wait, settings) = (Duration::from_millis(settings.max_wait_ms), settings.base);
+    let max_wait = Duration::from_millis(settings.max_wait_ms);
+    let AllSettings { base: settings, isolate_failures, .. } = settings;
     let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
+    service.isolates_failures = isolate_failures;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.orders.clone());
     let answer_timeout = Duration::from_millis(settings.orders.answer_timeout_ms);
 

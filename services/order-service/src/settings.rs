@@ -6,6 +6,7 @@ use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use secrecy::SecretString;
 use serde::Deserialize;
+use shop_service::internal::Config;
 
 pub use crate::compat::load;
 
@@ -106,6 +107,8 @@ pub struct AllSettings {
     pub max_backlog_ms: u64,
     /// `orders.max_open`: new orders are refused once this many orders are pending or confirmed, even during an outage.
     pub max_open: u64,
+    /// `consumer.isolate_failures`: whether an event that fails alone, as in a trigger, becomes a dead letter.
+    pub isolate_failures: bool,
     /// The `[auth]` and `[tls]` tables.
     pub security: auth::Options,
 }
@@ -116,8 +119,8 @@ pub struct AllSettings {
 /// # Errors
 /// Returns an error that lists every unknown key and invalid value.
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
-    let (mut all, security): (serde_json::Value, _) =
-        auth::load(include_str!("../config/default.toml"), file)?;
+    let Config { base: mut all, security, isolate_failures } =
+        Config::<serde_json::Value>::load(include_str!("../config/default.toml"), file)?;
     let mut take = |key, least| {
         let value = all["orders"].as_object_mut().and_then(|orders| orders.remove(key)?.as_u64());
         value.filter(|value| *value >= least).ok_or_else(|| {
@@ -128,6 +131,7 @@ pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
         max_wait_ms: take("max_wait_ms", 0)?,
         max_backlog_ms: take("max_backlog_ms", 0)?,
         max_open: take("max_open", 1)?,
+        isolate_failures,
         security,
         base: serde_path_to_error::deserialize(all)?,
     })

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error,
     domain::{Impossible, Next, Payment},
-    internal::{Config, run},
+    internal::{self, run},
     settings::Settings,
 };
 
@@ -29,7 +29,7 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
 /// # Errors
 /// Returns an error that lists every unknown key and invalid value.
 pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
-    Config::load(file).map(|config| (config.base, config.security))
+    internal::load(file).map(|config| (config.base, config.security))
 }
 
 /// Runs the service until `shutdown`, with the authentication and TLS that `guard` provides.
@@ -37,7 +37,7 @@ pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settin
 /// # Errors
 /// Returns an error if a setting is invalid or a task fails.
 pub async fn serve_with(settings: Settings, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
-    run(Config { base: settings, security: auth::Options::default() }, guard, shutdown).await
+    run(settings.into(), guard, shutdown).await
 }
 
 /// Runs the service until `shutdown`.

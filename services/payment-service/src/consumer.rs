@@ -2,7 +2,6 @@
 
 use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::Event;
-use messaging::ApplyError;
 use outbox::Wake;
 use sea_orm::DatabaseTransaction;
 use shop_service::Apply;
@@ -17,7 +16,7 @@ impl Apply for Handler {
     const NAME: &str = "payment-service";
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        Ok(app::apply(tx, batch.events).await.map_err(ApplyError::from)?)
+        Ok(app::apply(tx, batch.events).await?)
     }
 
     fn committed(&self, stored_calls: usize, _outcomes: &[Outcome<'_>]) {

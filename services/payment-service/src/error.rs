@@ -1,5 +1,6 @@
 //! The service's error type, and its conversion to consumer errors and gRPC statuses.
 
+use brew_outbox::Failure;
 use events::OrderId;
 use messaging::ApplyError;
 use sea_orm::DbErr;
@@ -46,6 +47,15 @@ pub enum Error {
     /// A port cannot be bound.
     #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Database(source) => source.into(),
+            other => ApplyError::from(other).into(),
+        }
+    }
 }
 
 impl From<Error> for ApplyError {

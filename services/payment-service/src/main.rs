@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use payment_service::{
-    internal::{Config, run},
+    internal::{load, run},
     migrations,
 };
 use shop_service::Program;
@@ -22,7 +22,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let config = Config::load(args.common.config.as_deref())?;
+    let config = load(args.common.config.as_deref())?;
     let settings = &config.base;
     let program = Program {
         name: "payment-service",

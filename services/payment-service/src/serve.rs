@@ -31,6 +31,7 @@ pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> R
     let gateway = Gateway::new(&settings.gateway.url, timeout, key_retention)?;
     let listener = TcpListener::bind(settings.grpc.address).await?;
     let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
+    service.isolates_failures = config.isolate_failures;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.payments);
     let (mode, new_calls) = (ConsumeMode::Forever, Wake::default());
 

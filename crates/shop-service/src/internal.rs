@@ -1,0 +1,35 @@
+//! Items that only the shop's services use. They can change in any release.
+
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// All settings of a service. A new one goes here, because a new field in `base` would break users' struct literals.
+pub struct Config<T> {
+    pub base: T,
+    pub security: auth::Options,
+    /// `consumer.isolate_failures`.
+    pub isolate_failures: bool,
+}
+
+impl<T: DeserializeOwned> Config<T> {
+    pub fn load(defaults: &str, file: Option<&Path>) -> Result<Self, settings::Error> {
+        let (mut all, security): (Value, _) = auth::load(defaults, file)?;
+        let isolate_failures =
+            all["consumer"].as_object_mut().and_then(|table| table.remove("isolate_failures"));
+
+        Ok(Self {
+            base: serde_path_to_error::deserialize(all)?,
+            security,
+            isolate_failures: isolate_failures == Some(Value::Bool(true)),
+        })
+    }
+}
+
+/// The entry points of earlier releases cannot pass `isolate_failures`, and keep retrying.
+impl<T> From<T> for Config<T> {
+    fn from(base: T) -> Self {
+        Self { base, security: auth::Options::default(), isolate_failures: false }
+    }
+}

@@ -1,0 +1,122 @@
+//! An event that fails in one of the shop's services holds up no other order, and an outage makes few dead letters.
+
+use std::time::Duration;
+
+use testkit::{free_address, http_get, until};
+
+use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
+
+const SECOND: Duration = Duration::from_secs(1);
+const COMPLETED: &str = "orders where status = 'completed'";
+/// The alerts `DeadLetters`, `KeysAreStuck` and `ConsumerHasGap` fire on these metrics.
+const DEAD_LETTERS: &str = "brew_consumer_dead_letters_total";
+const STUCK_KEYS: &str = "brew_consumer_stuck_keys";
+
+struct Metrics {
+    address: String,
+}
+
+impl Metrics {
+    /// Restarts `service` with a known admin port.
+    async fn of(shop: &mut Shop, service: &'static str) -> Self {
+        let address = free_address();
+        shop.start(service, &[("BREW__ADMIN__ADDRESS", &address)]).await;
+        Self { address }
+    }
+
+    async fn await_value(&self, name: &str, value: u32) {
+        let has_value = |line: &str| line.starts_with(name) && line.ends_with(&format!(" {value}"));
+        let found =
+            async || http_get(&self.address, "/metrics").await.filter(|page| page.lines().any(has_value));
+        until(&format!("{name} to be {value}"), found).await;
+    }
+}
+
+#[tokio::test]
+async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
+    let mut shop = Shop::open().await;
+    let inventory = Metrics::of(&mut shop, INVENTORY).await;
+    let payments = Metrics::of(&mut shop, PAYMENTS).await;
+
+    // The second order is charged but cannot complete, so its cancellation needs a refund.
+    let two_orders = "new.status = 'committed' and new.order_id in ('order-1', 'order-2')";
+    shop.refuse(INVENTORY, "reservations", two_orders).await;
+    shop.refuse(PAYMENTS, "gateway_calls", "new.operation = 'refund'").await;
+    shop.customers.load(12, SECOND).await;
+    shop.await_count(ORDERS, COMPLETED, 10).await;
+    inventory.await_value(DEAD_LETTERS, 2).await;
+
+    shop.await_count(PAYMENTS, "payments where status = 'captured'", 12).await;
+    shop.brew("order cancel order-2").await;
+    payments.await_value(DEAD_LETTERS, 1).await;
+    shop.customers.load(10, SECOND).await;
+    shop.await_count(ORDERS, COMPLETED, 20).await;
+
+    let listed = shop.brew("dlq list --of inventory-service").await;
+    assert!(listed.contains("order-1") && listed.contains("no milk"), "{listed}");
+
+    shop.fix(INVENTORY).await;
+    shop.fix(PAYMENTS).await;
+    shop.brew("dlq redrive --all").await;
+    shop.await_count(ORDERS, COMPLETED, 21).await;
+    shop.await_count(PAYMENTS, "payments where status = 'refunded'", 1).await;
+    shop.brew("verify --wait 60s").await;
+}
+
+#[tokio::test]
+async fn failure_of_every_confirmation_is_an_outage() {
+    let mut shop = Shop::open().await;
+    let inventory = Metrics::of(&mut shop, INVENTORY).await;
+    shop.refuse(INVENTORY, "reservations", "new.status = 'committed'").await;
+
+    shop.customers.load(40, 4 * SECOND).await;
+    let is_stuck = |line: &str| line.starts_with(STUCK_KEYS) && !line.ends_with(" 0");
+    let stuck =
+        async || http_get(&inventory.address, "/metrics").await.filter(|page| page.lines().any(is_stuck));
+    until("stuck keys", stuck).await;
+    shop.customers.load(10, 4 * SECOND).await;
+    assert_eq!(shop.dead_letters(INVENTORY).await, 4);
+
+    shop.fix(INVENTORY).await;
+    shop.await_count(ORDERS, COMPLETED, 46).await;
+    inventory.await_value(STUCK_KEYS, 0).await;
+    shop.brew("dlq redrive --all").await;
+    shop.assert_all_complete(50).await;
+}
+
+#[tokio::test]
+async fn failing_event_is_named_and_retried_if_isolation_is_off() {
+    let mut shop = Shop::open().await;
+    let log = shop.start_with_log(INVENTORY, &[("BREW__CONSUMER__ISOLATE_FAILURES", "false")]).await;
+    shop.refuse(INVENTORY, "reservations", "new.order_id = 'order-6'").await;
+    shop.customers.load(12, SECOND / 10).await;
+
+    let names_it =
+        |line: &&str| ["order-6", "brew.orders.v1/", "no milk"].iter().all(|text| line.contains(text));
+    let is_logged = async || std::fs::read_to_string(&log).unwrap().lines().filter(names_it).nth(4).map(drop);
+    until("five retries of the order alone", is_logged).await;
+
+    shop.fix(INVENTORY).await;
+    shop.assert_all_complete(12).await;
+    assert_eq!(shop.dead_letters(INVENTORY).await, 0);
+}
+
+/// Only the replay marks a payment for a lookup at the provider, so the check must not skip the event.
+#[tokio::test]
+async fn restore_check_retries_a_failing_event() {
+    let mut shop = Shop::open().await;
+    shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
+    shop.stop(PAYMENTS).await;
+    shop.refuse(PAYMENTS, "payments", "new.order_id = 'order-6'").await;
+    shop.customers.load(12, SECOND).await;
+    shop.await_count(ORDERS, "outbox where published_at is null", 0).await;
+    shop.execute(PAYMENTS, "update restore_check set incarnation = null").await;
+
+    let log = shop.start_with_log(PAYMENTS, &[]).await;
+    let is_logged = async || std::fs::read_to_string(&log).unwrap().matches("no milk").nth(3).map(drop);
+    until("four attempts of the check", is_logged).await;
+
+    shop.fix(PAYMENTS).await;
+    shop.assert_all_complete(12).await;
+    assert_eq!(shop.dead_letters(PAYMENTS).await, 0);
+}
