@@ -98,7 +98,7 @@ impl Service {
             health.ready("restore check");
 
             let handler = Handler(app);
-            handler.0.finished(&reader.consume(&handler, mode, stop.clone()).await?);
+            handler.0.finished(&reader.consume_without_rewinds(&handler, mode, stop.clone()).await?);
             stop.cancel();
             Ok::<(), messaging::Error>(())
         });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use events::topic;
 use testkit::{free_address, http_get, until};
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
@@ -11,6 +12,7 @@ const COMPLETED: &str = "orders where status = 'completed'";
 /// The alerts `DeadLetters`, `KeysAreStuck` and `ConsumerHasGap` fire on these metrics.
 const DEAD_LETTERS: &str = "brew_consumer_dead_letters_total";
 const STUCK_KEYS: &str = "brew_consumer_stuck_keys";
+const GAPS: &str = "brew_consumer_gaps";
 
 struct Metrics {
     address: String,
@@ -119,4 +121,30 @@ async fn restore_check_retries_a_failing_event() {
     shop.fix(PAYMENTS).await;
     shop.assert_all_complete(12).await;
     assert_eq!(shop.dead_letters(PAYMENTS).await, 0);
+}
+
+#[tokio::test]
+async fn cancellation_that_expires_unread_is_a_gap() {
+    let mut shop = Shop::open().await;
+    shop.stop(PAYMENTS).await;
+    shop.customers.place("latte", "tok_good").await;
+    shop.await_count(INVENTORY, "reservations", 1).await;
+    shop.stop(INVENTORY).await;
+    shop.brew("order cancel order-1").await;
+
+    let cancellation =
+        until("the cancellation", async || testkit::read(topic::ORDERS).await.into_iter().nth(1)).await;
+    messaging::admin::delete_records(&testkit::kafka(), topic::ORDERS, cancellation.partition, 2)
+        .await
+        .unwrap();
+    let inventory = Metrics::of(&mut shop, INVENTORY).await;
+    inventory.await_value(GAPS, 1).await;
+
+    let selector = format!("--of {INVENTORY} --url {}", shop.database(INVENTORY).url);
+    let verified = shop.try_brew(&format!("inbox verify {selector} --group {}", shop.group(INVENTORY))).await;
+    assert!(!verified.status.success());
+    assert!(String::from_utf8_lossy(&verified.stdout).contains("deleted the offsets 1 to 1"), "{verified:?}");
+
+    shop.brew(&format!("inbox accept-gap {selector} --why test")).await;
+    inventory.await_value(GAPS, 0).await;
 }

@@ -118,6 +118,17 @@ impl Consumer {
         .await
     }
 
+    /// Stores offsets and gaps as [`Self::run`] does, for a caller that recovers from a restore in its own way.
+    #[doc(hidden)]
+    pub async fn consume_without_rewinds<H: BatchHandler>(
+        self,
+        handler: &H,
+        mode: ConsumeMode,
+        shutdown: CancellationToken,
+    ) -> Result<Consumption, messaging::Error> {
+        Self { rewinds: false, ..self }.consume_tracked(handler, mode, shutdown).await
+    }
+
     /// Consumes as [`Self::consume`] does. If the table `inbox_offsets` exists, this also stores the Kafka offsets
     /// there.
     pub(super) async fn consume_tracked<H: BatchHandler>(

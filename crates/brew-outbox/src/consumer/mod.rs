@@ -35,6 +35,8 @@ pub struct Consumer {
     event_id_header: Option<&'static str>,
     /// `None` unless the consumer isolates failures.
     isolation: Option<Arc<isolation::Isolation>>,
+    /// Whether the consumer reads Kafka again when its database has lost offsets.
+    rewinds: bool,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
     /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Pruning is
@@ -79,6 +81,7 @@ impl Consumer {
             kafka: kafka.clone(),
             event_id_header: None,
             isolation: None,
+            rewinds: true,
             options,
             inbox,
         }

@@ -58,10 +58,21 @@ impl Consumer {
             record_gap(tx, self.name, &self.options.group, &first, gap.end).await?;
         }
 
-        let steps = steps.iter().map(|Step { topic, partition, from, to, .. }| {
-            (Place { topic: topic.clone(), partition: *partition, offset: *from }, *to)
-        });
-        let behind = inbox::advance_offsets(tx, self.name, &self.options.group, steps.collect()).await?;
+        let group = &self.options.group;
+        let advances = |start: fn(&Step) -> i64| {
+            let place = |step: &Step| Place {
+                topic: step.topic.clone(),
+                partition: step.partition,
+                offset: start(step),
+            };
+            steps.iter().map(|step| (place(step), step.to)).collect()
+        };
+        let behind = inbox::advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
+        if !behind.is_empty() && !self.rewinds {
+            inbox::advance_offsets(tx, self.name, group, advances(|_| 0)).await?;
+            return Ok(None);
+        }
+
         let offsets = behind.iter().map(|place| (place.topic.as_str(), place.partition, place.offset));
         Ok((!behind.is_empty()).then(|| offsets.collect()))
     }

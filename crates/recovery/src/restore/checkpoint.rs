@@ -41,9 +41,7 @@ impl Checkpoints {
         // The group's committed offsets are safe, because the records below them were applied in transactions that have
         // committed. Any backup that contains the checkpoint therefore contains their effects too.
         let consumed = group.committed(topics).await?.offsets;
-        // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past trailing
-        // transaction markers. Once retention deletes those markers, the next check would otherwise report them as
-        // missed records.
+        // The next check would report expired offsets as lost in a restore. The consumer reports them as a gap instead.
         let consumed = consumed.zip(&group.starts(topics).await?, i64::max);
         // Read the topics only if a comparison of the offsets has already failed once, because that costs more.
         let is_reached = consumed.has_reached(&candidate.inputs)
