@@ -103,6 +103,27 @@ async fn failing_event_is_named_and_retried_if_isolation_is_off() {
     assert_eq!(shop.dead_letters(INVENTORY).await, 0);
 }
 
+/// The backlog makes payment-service store many responses of the provider together.
+#[tokio::test]
+async fn failing_response_of_the_provider_repeats_no_other_call() {
+    let mut shop = Shop::open().await;
+    shop.stop(PAYMENTS).await;
+    shop.refuse(PAYMENTS, "payments", "new.status = 'authorized' and new.order_id ~ '[05]$'").await;
+    shop.customers.load(30, SECOND).await;
+    let log = shop.start_with_log(PAYMENTS, &[]).await;
+
+    shop.await_count(ORDERS, COMPLETED, 24).await;
+    let repeated = shop.count(PAYMENTS, "gateway_calls where attempts > 1 and order_id !~ '[05]$'").await;
+    let unanswered = std::fs::read_to_string(log).unwrap().matches("the provider call is unknown").count();
+    assert!(
+        repeated as usize <= unanswered,
+        "{repeated} calls were repeated, and {unanswered} had no answer"
+    );
+
+    shop.fix(PAYMENTS).await;
+    shop.assert_all_complete(30).await;
+}
+
 /// Only the replay marks a payment for a lookup at the provider, so the check must not skip the event.
 #[tokio::test]
 async fn restore_check_retries_a_failing_event() {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use database::{Failure, with_timeout};
+use database::{Failure, internal::is_event_error, with_timeout};
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
 use recovery::restore::Fence;
@@ -158,7 +158,10 @@ impl Worker {
                 error = telemetry::chain(&error), order = %call.order_id,
                 "failed to store the provider's response; the call will be retried"
             );
-            if matches!(&error, Error::Database(error) if database::failure(error) == Failure::Unavailable) {
+            if let Error::Database(error) = &error
+                && database::failure(error) == Failure::Unavailable
+                && !is_event_error(error)
+            {
                 break;
             }
         }
