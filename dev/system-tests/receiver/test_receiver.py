@@ -312,6 +312,14 @@ def test_example_handlers_pass_the_selftest(app: Application) -> None:
         selftest(app, [])
 
 
+def test_handler_that_reads_every_documented_header_passes_the_selftest(app: Application) -> None:
+    names = ["ce-time", "ce-subject", "ce-source", "ce-type", "kafka-position", "kafka-key", "kafka-header-event-id"]
+    reads = f'[request.headers[name] for name in {names}] and request.headers["ce-id"]'
+    program = (HANDLERS / "handle.py").read_text()
+    assert 'request.headers["ce-id"]' in program
+    assert selftest(app, [sys.executable, "-c", program.replace('request.headers["ce-id"]', reads)]) == []
+
+
 def test_wrong_handlers_fail_the_selftest(app: Application) -> None:
     for right, wrong, check in [
         ("inbox_accept(%s, %s)", "%s::text <> %s", "the id is in the inbox"),

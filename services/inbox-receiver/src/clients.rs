@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use handler_protocol::{batch, single};
 use inbox::internal::reason_ending;
 use messaging::{
     Ack, DeadLetters, Group,
@@ -18,12 +19,11 @@ use telemetry::{catalogue, internal::Repeats, metrics, spans};
 use tokio::{sync::Mutex, time::timeout};
 
 use crate::{
-    batch::{self, Batch},
+    batch::Batch,
     delivery_line,
     endpoint::Endpoint,
     event::{Event, envelope},
     partitions::Survey,
-    request,
     rules::{
         DeadLetter, Request,
         retry::{Answer, Outcome},
@@ -118,7 +118,7 @@ impl Clients {
 
         let span =
             spans::enabled().then(|| start_span(&self.settings.consumer, &mut envelope, &record.place()));
-        let answer = self.endpoint.post(request::headers(record, &envelope), record.payload.clone()).await;
+        let answer = self.endpoint.post(single::headers(record, &envelope), record.payload.clone()).await;
         if let Some(span) = span.filter(|_| answer.outcome != Outcome::Success) {
             spans::failed(&span, "handler");
         }

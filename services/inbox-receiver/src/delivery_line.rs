@@ -2,9 +2,10 @@
 
 use std::io::Write;
 
+use handler_protocol::single::Attributes;
+
 use crate::{
     event::{Event, envelope},
-    request::Attributes,
     rules::{
         Request,
         retry::{Answer, Outcome},

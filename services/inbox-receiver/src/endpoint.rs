@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use credentials::{Credential, Source};
+use handler_protocol::is_rejection;
 use reqwest::{
     Certificate, Client, Method, RequestBuilder, Response, Url,
     header::{HeaderMap, RETRY_AFTER},
@@ -124,8 +125,8 @@ impl Endpoint {
 fn classify(response: &Response) -> Outcome {
     match response.status().as_u16() {
         200..300 => Outcome::Success,
-        400 | 415 | 422 => Outcome::Rejected,
         413 => Outcome::TooLarge,
+        _ if is_rejection(response.status()) => Outcome::Rejected,
         429 | 503 => {
             let seconds =
                 response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());

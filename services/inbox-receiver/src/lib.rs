@@ -13,7 +13,6 @@ mod monitor;
 mod partitions;
 mod receiver;
 mod report;
-mod request;
 mod retention;
 mod rules;
 mod serve;

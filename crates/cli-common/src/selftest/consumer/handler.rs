@@ -3,10 +3,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, anyhow};
-use base64::{Engine, engine::general_purpose::STANDARD};
-use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect::Policy};
-use serde::de::IgnoredAny;
-use serde_json::json;
+use events::{Place, header, internal::RawRecord};
+use handler_protocol::{batch, is_rejection, single};
+use messaging::internal::Verbatim;
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, header::CONTENT_TYPE, redirect::Policy};
 use telemetry::internal::{excerpt, read_limited};
 use tokio::{
     sync::watch,
@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{
     STEP_TIMEOUT,
-    records::{Event, KEY, event_type},
+    records::{Event, KEY},
 };
 use crate::output::{note, printable};
 
@@ -35,7 +35,7 @@ pub(super) struct Handler {
     /// The events of each pending request.
     queue: watch::Sender<VecDeque<Vec<Event>>>,
     /// The status with which the handler answered the unreadable event.
-    unreadable_status: watch::Sender<u16>,
+    unreadable_status: watch::Sender<StatusCode>,
     last_answer: watch::Sender<Option<Answered>>,
 }
 
@@ -76,11 +76,11 @@ impl Handler {
     }
 
     pub(super) fn describe_unreadable(&self) -> Result<String, String> {
-        match *self.unreadable_status.borrow() {
-            status @ (400 | 413 | 415 | 422) => Ok(format!("the answer {status} makes it a dead letter")),
-            status => {
-                Err(format!("answer 400 or 422 to an event that can never be applied, and not {status}"))
-            }
+        let status = *self.unreadable_status.borrow();
+        let code = status.as_u16();
+        match is_rejection(status) {
+            true => Ok(format!("the answer {code} makes it a dead letter")),
+            false => Err(format!("answer 400 or 422 to an event that can never be applied, and not {code}")),
         }
     }
 
@@ -97,11 +97,14 @@ impl Handler {
                 continue;
             };
             let is_readable = events.iter().all(|event| event.is_readable);
-            let response = self.request(&events).send().await;
+            let response = match self.request(&events) {
+                Ok(request) => request.bearer_auth(&self.token).send().await,
+                Err(error) => return error,
+            };
             let failure = match response.as_ref().map(Response::status) {
                 Ok(status) if status.is_success() || !is_readable => {
                     if !is_readable {
-                        self.unreadable_status.send_replace(status.as_u16());
+                        self.unreadable_status.send_replace(status);
                     }
                     self.last_answer.send_replace(Some(Answered { status, at: Instant::now() }));
                     self.queue.send_modify(|queue| _ = queue.pop_front());
@@ -140,58 +143,41 @@ impl Handler {
         }
     }
 
-    fn request(&self, events: &[Event]) -> RequestBuilder {
-        let request = match events {
-            [event] if !self.takes_batches => self.single_request(event),
-            _ => self.batch_request(events),
+    fn request(&self, events: &[Event]) -> anyhow::Result<RequestBuilder> {
+        let request = self.client.post(self.url.clone());
+        let envelope = |record: &Verbatim| {
+            inbox::envelope_by_event_id(header::EVENT_ID, |name| record.header(name), record.aggregate())
         };
-        request.bearer_auth(&self.token)
-    }
 
-    fn single_request(&self, event: &Event) -> RequestBuilder {
-        self.client
-            .post(self.url.clone())
-            .header("ce-specversion", "1.0")
-            .header("ce-id", event.id.to_string())
-            .header("ce-source", event.source)
-            .header("ce-type", event_type(&self.payload))
-            .header("ce-subject", KEY)
-            .header("content-type", events::header::JSON)
-            .header("kafka-header-outbox-id", event.outbox_id)
-            .body(event.payload(&self.payload))
-    }
-
-    fn batch_request(&self, events: &[Event]) -> RequestBuilder {
-        let elements: Vec<String> = events.iter().map(|event| self.batch_element(event)).collect();
-        self.client
-            .post(self.url.clone())
-            .header("content-type", "application/cloudevents-batch+json")
-            .body(format!("[{}]", elements.join(",")))
-    }
-
-    fn batch_element(&self, event: &Event) -> String {
-        // A handler may rely on a batch having at most one event per key.
-        let key = format!("{KEY}-{}", event.marker);
-        let mut element = json!({
-            "specversion": "1.0",
-            "id": event.id.to_string(),
-            "source": event.source,
-            "type": event_type(&self.payload),
-            "subject": key,
-            "datacontenttype": events::header::JSON,
-            "kafkaposition": format!("selftest/0/{}", event.outbox_id),
-            "kafkakey": key,
-            "kafkaheaders": format!("outbox-id={}", event.outbox_id),
-        });
-
-        let payload = event.payload(&self.payload);
-        if serde_json::from_slice::<IgnoredAny>(&payload).is_err() {
-            element["data_base64"] = STANDARD.encode(&payload).into();
-            return element.to_string();
+        if let [event] = events
+            && !self.takes_batches
+        {
+            let record = self.record(event, KEY);
+            let headers = single::headers(&record, &envelope(&record)?);
+            return Ok(request.headers(headers).body(record.received.payload));
         }
 
-        // The payload is inserted as text, because parsing it would round its numbers.
-        let attributes = element.to_string();
-        format!(r#"{},"data":{}}}"#, attributes.trim_end_matches('}'), String::from_utf8_lossy(&payload))
+        let mut body = Vec::new();
+        for event in events {
+            // A handler may rely on a batch having at most one event per key.
+            let record = self.record(event, &format!("{KEY}-{}", event.marker));
+            batch::push(&mut body, &batch::encode(&record, &envelope(&record)?)?);
+        }
+        Ok(request.header(CONTENT_TYPE, batch::CONTENT_TYPE).body(body))
+    }
+
+    /// Returns the record that the receiver would read for `event`.
+    fn record(&self, event: &Event, key: &str) -> Verbatim {
+        let headers = event.headers(key, &self.payload);
+        let payload = event.payload(&self.payload);
+
+        let place = Place { topic: KEY.to_owned(), partition: 0, offset: event.outbox_id };
+        let raw = RawRecord {
+            key: Some(key.as_bytes()),
+            value: Some(&payload),
+            header_names: headers.iter().map(|(name, _)| name.as_bytes()).collect(),
+            header_values: headers.iter().map(|(_, value)| Some(value.as_bytes())).collect(),
+        };
+        Verbatim::from_raw(place, raw)
     }
 }

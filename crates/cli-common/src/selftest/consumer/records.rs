@@ -1,11 +1,11 @@
 //! Creates the self-test's topics, and sends records with the headers that a publisher writes.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use events::{header, topic};
 use messaging::{DeadLetter, Headers, KafkaOptions, Producer, Record, admin};
-use operations::topics::TopicNames;
+use operations::{timestamp, topics::TopicNames};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -22,11 +22,19 @@ pub(super) struct Event {
     pub(super) source: &'static str,
     pub(super) outbox_id: i64,
     pub(super) is_readable: bool,
+    created_at: SystemTime,
 }
 
 impl Event {
     pub(super) fn new(source: &'static str, outbox_id: i64) -> Self {
-        Self { id: Uuid::new_v4(), marker: Uuid::new_v4(), source, outbox_id, is_readable: true }
+        Self {
+            id: Uuid::new_v4(),
+            marker: Uuid::new_v4(),
+            source,
+            outbox_id,
+            is_readable: true,
+            created_at: SystemTime::now(),
+        }
     }
 
     pub(super) fn unreadable(source: &'static str, outbox_id: i64) -> Self {
@@ -39,9 +47,26 @@ impl Event {
             false => UNREADABLE.to_vec(),
         }
     }
+
+    /// The headers that a publisher writes. The ids of Debezium and CloudEvents are included, because Brew can set
+    /// them too.
+    pub(super) fn headers(&self, key: &str, template: &str) -> Vec<(&'static str, String)> {
+        vec![
+            (header::OUTBOX_ID, self.outbox_id.to_string()),
+            (header::AGGREGATE_ID, key.to_owned()),
+            (header::OUTBOX_SOURCE, self.source.to_owned()),
+            (header::EVENT_ID, self.id.to_string()),
+            (header::EVENT_TYPE, event_type(template)),
+            (header::CREATED_AT, timestamp::format(self.created_at)),
+            (header::CONTENT_TYPE, header::JSON.to_owned()),
+            (header::ID, self.id.to_string()),
+            (header::CLOUDEVENTS_SOURCE, self.source.to_owned()),
+            (header::CLOUDEVENTS_ID, self.id.to_string()),
+        ]
+    }
 }
 
-pub(super) fn event_type(payload: &str) -> String {
+fn event_type(payload: &str) -> String {
     let fields: serde_json::Value = serde_json::from_str(payload).unwrap_or_default();
     fields["type"].as_str().unwrap_or("unknown").to_owned()
 }
@@ -80,18 +105,8 @@ impl Topic {
     pub(super) async fn send(&self, events: &[&Event]) -> anyhow::Result<()> {
         let payloads: Vec<Vec<u8>> = events.iter().map(|event| event.payload(&self.payload)).collect();
         let records = events.iter().zip(&payloads).map(|(event, payload)| {
-            let headers = Headers::default()
-                .with(header::OUTBOX_ID, event.outbox_id.to_string())
-                .with(header::AGGREGATE_ID, KEY)
-                .with(header::OUTBOX_SOURCE, event.source)
-                .with(header::EVENT_ID, event.id.to_string())
-                .with(header::EVENT_TYPE, event_type(&self.payload))
-                .with(header::CONTENT_TYPE, header::JSON)
-                // Also set Debezium's `id` header and the CloudEvents headers. Brew can set `id` too, when it copies
-                // events from an application's own outbox table.
-                .with(header::ID, event.id.to_string())
-                .with(header::CLOUDEVENTS_SOURCE, event.source)
-                .with(header::CLOUDEVENTS_ID, event.id.to_string());
+            let pairs = event.headers(KEY, &self.payload).into_iter();
+            let headers = pairs.fold(Headers::default(), |headers, (name, value)| headers.with(name, value));
             Record { topic: &self.name, key: KEY.as_bytes(), payload, headers }
         });
         let mut producer = Producer::connect(&self.kafka, "brew-selftest", TIMEOUT).await?;

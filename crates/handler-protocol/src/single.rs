@@ -48,12 +48,12 @@ impl Headers {
 
 /// The attributes that a single request and a batch have in common.
 #[derive(Serialize)]
-pub(crate) struct Attributes<'a> {
+pub struct Attributes<'a> {
     specversion: &'static str,
     id: Uuid,
     source: &'a str,
     #[serde(rename = "type")]
-    pub(crate) kind: &'a str,
+    pub kind: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     subject: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,8 @@ pub(crate) struct Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    pub(crate) fn of(record: &'a Verbatim, envelope: &Envelope) -> Self {
+    #[must_use]
+    pub fn of(record: &'a Verbatim, envelope: &Envelope) -> Self {
         let attribute = |names: [&str; 2]| {
             let mut values = names.into_iter().filter_map(|name| record.header(name));
             values.find(|value| (1..=MAX_ATTRIBUTE_BYTES).contains(&value.len()))
@@ -84,7 +85,9 @@ impl<'a> Attributes<'a> {
     }
 }
 
-pub(crate) fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
+/// The request's body is the record's value.
+#[must_use]
+pub fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
     let attributes = Attributes::of(record, envelope);
     let mut headers = Headers::default();
     headers.add("ce-specversion", attributes.specversion);
