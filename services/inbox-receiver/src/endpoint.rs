@@ -1,12 +1,15 @@
 //! Sends requests to the application's handler, and classifies its answers.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, bail};
 use credentials::{Credential, Source};
 use handler_protocol::is_rejection;
 use reqwest::{
-    Certificate, Client, Method, RequestBuilder, Response, Url,
+    Certificate, Client, ClientBuilder, Method, RequestBuilder, Response, Url,
     header::{HeaderMap, RETRY_AFTER},
     redirect::Policy,
 };
@@ -19,6 +22,9 @@ use crate::{
 };
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
+/// A load balancer such as a Kubernetes Service gives a new instance only new connections. reqwest cannot limit a
+/// connection's age, so the whole client is replaced.
+const MAX_CLIENT_AGE: Duration = Duration::from_secs(15);
 
 enum Token {
     None,
@@ -27,9 +33,16 @@ enum Token {
 }
 
 pub(crate) struct Endpoint {
-    client: Client,
+    client: Mutex<DatedClient>,
     url: Url,
+    timeout: Duration,
+    certificates: Vec<Certificate>,
     token: Token,
+}
+
+struct DatedClient {
+    client: Client,
+    created_at: Instant,
 }
 
 impl Endpoint {
@@ -40,15 +53,12 @@ impl Endpoint {
             .filter(|url| ["http", "https"].contains(&url.scheme()));
         let url = url.context("--url is required, and must start with http:// or https://")?;
         let timeout = Duration::from_millis(settings.timeout_ms);
-        // The connect timeout must be the shorter one, so that an unreachable host counts as an outage.
-        let mut client = telemetry::proxy::client_for(url.as_str())
-            .redirect(Policy::none())
-            .timeout(timeout)
-            .connect_timeout(timeout / 4);
+        let mut certificates = Vec::new();
         if !settings.ca_file.is_empty() {
             let pem = std::fs::read(&settings.ca_file).context("handler.ca_file")?;
-            client = client.tls_certs_merge(Certificate::from_pem_bundle(&pem).context("handler.ca_file")?);
+            certificates = Certificate::from_pem_bundle(&pem).context("handler.ca_file")?;
         }
+
         let token = match [
             settings.token.expose_secret(),
             &settings.token_file,
@@ -64,13 +74,41 @@ impl Endpoint {
             }
             _ => bail!("set only one of handler.token, handler.token_file and handler.token_command"),
         };
-        Ok(Self { client: client.build()?, url, token })
+
+        let client = client_builder(&url, timeout, &certificates).build()?;
+        let client = Mutex::new(DatedClient { client, created_at: Instant::now() });
+        Ok(Self { client, url, timeout, certificates, token })
+    }
+
+    /// Requests in flight keep the old client, whose connections close after them.
+    async fn client(&self) -> Client {
+        let lock = || self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_old = {
+            let mut current = lock();
+            let is_old = current.created_at.elapsed() > MAX_CLIENT_AGE;
+            if is_old {
+                current.created_at = Instant::now();
+            }
+            is_old
+        };
+
+        if is_old {
+            // Building a client reads the system's certificates.
+            let builder = client_builder(&self.url, self.timeout, &self.certificates);
+            match tokio::task::spawn_blocking(|| builder.build()).await {
+                Ok(Ok(client)) => lock().client = client,
+                failed => {
+                    tracing::warn!(?failed, "failed to replace the HTTP client; keeping its connections")
+                }
+            }
+        }
+        lock().client.clone()
     }
 
     /// Checks that a server answers at the URL, without sending an event.
     pub(crate) async fn probe(&self) -> anyhow::Result<()> {
         let request = Self::authorize(
-            self.client.request(Method::OPTIONS, self.url.clone()),
+            self.client().await.request(Method::OPTIONS, self.url.clone()),
             self.token().await?.as_ref(),
         );
         let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
@@ -82,6 +120,7 @@ impl Endpoint {
     }
 
     pub(crate) async fn post(&self, headers: HeaderMap, body: Vec<u8>) -> Answer {
+        let client = self.client().await;
         let started = Instant::now();
         let answer = |outcome, text| Answer { outcome, text, took: started.elapsed() };
         let token = match self.token().await {
@@ -90,12 +129,8 @@ impl Endpoint {
         };
 
         // Some servers need a length even for an empty body.
-        let request = self
-            .client
-            .post(self.url.clone())
-            .headers(headers)
-            .header("content-length", body.len())
-            .body(body);
+        let request =
+            client.post(self.url.clone()).headers(headers).header("content-length", body.len()).body(body);
         match Self::authorize(request, token.as_ref()).send().await.map_err(reqwest::Error::without_url) {
             Ok(response) => answer(classify(&response), describe(response, token.as_ref()).await),
             Err(error) if error.is_connect() || error.is_builder() => {
@@ -120,6 +155,15 @@ impl Endpoint {
             None => request,
         }
     }
+}
+
+fn client_builder(url: &Url, timeout: Duration, certificates: &[Certificate]) -> ClientBuilder {
+    // The connect timeout must be the shorter one, so that an unreachable host counts as an outage.
+    telemetry::proxy::client_for(url.as_str())
+        .redirect(Policy::none())
+        .timeout(timeout)
+        .connect_timeout(timeout / 4)
+        .tls_certs_merge(certificates.to_vec())
 }
 
 fn classify(response: &Response) -> Outcome {
