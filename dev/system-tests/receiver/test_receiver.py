@@ -320,6 +320,17 @@ def test_handler_that_reads_every_documented_header_passes_the_selftest(app: App
     assert selftest(app, [sys.executable, "-c", program.replace('request.headers["ce-id"]', reads)]) == []
 
 
+def test_doctor_shows_the_answer_of_a_handler_that_refuses_its_host_name(app: Application) -> None:
+    program = (HANDLERS / "handle.py").read_text()
+    assert "app = Flask(__name__)" in program
+    script = app.supervisor.logs / "handle.py"
+    script.write_text(program.replace("Flask(__name__)", "Flask(__name__); app.config['TRUSTED_HOSTS'] = ['shop']"))
+    app.start(f"{sys.executable} {script}")
+
+    until("the warning", lambda: "400 Bad Request" in app.try_run(f"{app.receiver()} doctor").stdout)
+    assert "is not trusted" in app.doctor()
+
+
 def test_wrong_handlers_fail_the_selftest(app: Application) -> None:
     for right, wrong, check in [
         ("inbox_accept(%s, %s)", "%s::text <> %s", "the id is in the inbox"),

@@ -65,7 +65,10 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
     let settings = settings?;
     settings.validate()?;
     let handler = match Endpoint::new(&settings.handler)?.probe().await {
-        Ok(()) => Ok(Passed::Fine("a server answers")),
+        Ok(None) => Ok(Passed::Fine("a server answers")),
+        Ok(Some(answer)) => Ok(Passed::Warning(format!(
+            "events may fail as this OPTIONS request did, so check the allowed hosts and the token; {answer}"
+        ))),
         Err(error) => Err(problem(format!("{error:#}"), "start the application, or correct --url")),
     };
 

@@ -105,18 +105,21 @@ impl Endpoint {
         lock().client.clone()
     }
 
-    /// Checks that a server answers at the URL, without sending an event.
-    pub(crate) async fn probe(&self) -> anyhow::Result<()> {
-        let request = Self::authorize(
-            self.client().await.request(Method::OPTIONS, self.url.clone()),
-            self.token().await?.as_ref(),
-        );
-        let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
+    /// Checks that a server answers at the URL, without sending an event. Returns the answer if it suggests that
+    /// events would fail too. Many handlers that work answer OPTIONS with 404, 405 or 501.
+    pub(crate) async fn probe(&self) -> anyhow::Result<Option<String>> {
+        let token = self.token().await?;
+        let request = self.client().await.request(Method::OPTIONS, self.url.clone());
+        let response =
+            Self::authorize(request, token.as_ref()).send().await.map_err(reqwest::Error::without_url)?;
+
+        let status = response.status();
         anyhow::ensure!(
             !status.is_redirection(),
             "the handler answers {status}, and redirects are not followed"
         );
-        Ok(())
+        let is_usual = status.is_success() || matches!(status.as_u16(), 404 | 405 | 501);
+        Ok(if is_usual { None } else { Some(describe(response, token.as_ref()).await) })
     }
 
     pub(crate) async fn post(&self, headers: HeaderMap, body: Vec<u8>) -> Answer {
