@@ -1,6 +1,11 @@
 //! Reads and writes the offsets of a consumer group without joining it.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 use backon::{BlockingRetryable, ConstantBuilder};
 use rdkafka::{
@@ -202,6 +207,13 @@ impl Group {
     #[doc(hidden)]
     pub async fn has_members(&self, name: &str) -> Result<bool, Error> {
         Ok(!self.describe(name).await?.members.is_empty())
+    }
+
+    /// The topics that the members of the group `name` read. Returns `None` during a rebalance.
+    #[doc(hidden)]
+    pub async fn assigned_topics(&self, name: &str) -> Result<Option<BTreeSet<String>>, Error> {
+        let group = self.describe(name).await?;
+        Ok((group.is_stable || group.members.is_empty()).then_some(group.topics))
     }
 
     async fn describe(&self, name: &str) -> Result<GroupDescription, Error> {

@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    collections::BTreeSet,
     ffi::{CStr, CString},
     ptr,
     time::Duration,
@@ -183,6 +184,8 @@ pub(crate) struct GroupDescription {
     pub(crate) is_stable: bool,
     /// The client id and host of each member.
     pub(crate) members: Vec<String>,
+    /// The topics of which a member has a partition.
+    pub(crate) topics: BTreeSet<String>,
 }
 
 /// Describes a group of the classic or the consumer protocol. Blocks for up to `timeout` per request.
@@ -227,7 +230,7 @@ fn describe_group_at(
     timeout: Duration,
 ) -> KafkaResult<GroupDescription> {
     // SAFETY: librdkafka copies the name. The other pointers are valid while `response` lives, and a member's strings
-    // are never null. `rd_kafka_error_code` accepts null.
+    // and assignment are never null. `rd_kafka_error_code` accepts null.
     unsafe {
         let response = request(client, timeout, |options, queue| {
             c::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
@@ -249,8 +252,20 @@ fn describe_group_at(
             let host = CStr::from_ptr(c::rd_kafka_MemberDescription_host(member));
             format!("{}{}", id.to_string_lossy(), host.to_string_lossy())
         });
+
+        let mut topics = BTreeSet::new();
+        for index in 0..c::rd_kafka_ConsumerGroupDescription_member_count(group) {
+            let member = c::rd_kafka_ConsumerGroupDescription_member(group, index);
+            let assignment = c::rd_kafka_MemberDescription_assignment(member);
+            let Some(list) = c::rd_kafka_MemberAssignment_partitions(assignment).as_ref() else { continue };
+            for position in 0..list.cnt as usize {
+                topics
+                    .insert(CStr::from_ptr((*list.elems.add(position)).topic).to_string_lossy().into_owned());
+            }
+        }
+
         let state = c::rd_kafka_ConsumerGroupDescription_state(group);
         let is_stable = state == c::rd_kafka_consumer_group_state_t::RD_KAFKA_CONSUMER_GROUP_STATE_STABLE;
-        Ok(GroupDescription { is_stable, members: members.collect() })
+        Ok(GroupDescription { is_stable, members: members.collect(), topics })
     }
 }

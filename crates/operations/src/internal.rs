@@ -6,8 +6,8 @@ pub use crate::{
     compaction::{objection, reroute_objection},
     consumers::{
         consumer_statuses,
-        control::{Control, control_consumer, control_in_database},
-        decide::{WaitingSelection, decide_held_keys, decide_waiting},
+        control::{Control, control_consumer, control_in_database, retire_topic},
+        decide::{WaitingSelection, decide_held_keys, decide_waiting, unserved_topics},
         export::export_waiting,
         open_migrated,
     },

@@ -213,3 +213,37 @@ def test_console_finds_a_member_with_the_new_group_protocol(app: Application) ->
 
     console = app.start_console()
     until("the member", lambda: member.poll(0) is None and "1 member" in admin_page(console, "/"))
+
+
+def test_removed_topic_is_reported_by_retry_and_can_be_retired(app: Application) -> None:
+    other = f"{app.name}-other"
+    app.run(f"brewctl topics --topic {other}")
+    receiver = consume_ten(app)
+    app.send("x1")
+    until("the parked event", lambda: app.waiting("is_parked"))
+    assert "serves" not in app.run("brewctl inbox retry --all")
+    until("the second failure", lambda: app.waiting("is_parked"))
+    retire = f"brewctl inbox retire --topic {app.name} --why test"
+    assert f"reads {app.name}" in app.run(retire, status=1)
+
+    receiver.stop()
+    app.start(app.receiver().replace(f"--topic {app.name}", f"--topic {other}"))
+    until("the new member", lambda: app.assignments() == [6])
+    app.append(1, 1, topic=other)
+    app.run("outbox-publisher --exit-when-drained")
+    app.await_applied(11)
+    assert f"no running receiver serves {app.name};" in app.run("brewctl inbox retry --all")
+    assert "1 waiting event(s)" in app.run(retire, status=1)
+
+    app.run("brewctl inbox skip --all --why test")
+    app.send(*events(11, 30))
+    delete_before(app, 20)
+    verify = f"brewctl inbox verify --of {app.name}"
+    assert "gap in" in app.run(verify, status=1)
+    app.run(f"{retire} --dry-run")
+    assert app.status()["topics"] == [app.name, other]
+
+    app.run(retire)
+    assert app.status()["topics"] == [other]
+    until("a clean result", lambda: app.try_run(verify).returncode == 0)
+    assert "retire-topic" in app.run("brewctl audit")

@@ -89,10 +89,12 @@ impl Watched {
         let Self { consumer, group, waiting, .. } = self;
         let now = Instant::now();
         let receiver = consumer.statuses.values().find(|status| status.is_registered);
-        if let Some(status) = receiver
-            && consumer.topics.is_empty()
-        {
-            consumer.topics.clone_from(&status.topics);
+        if let Some(status) = receiver {
+            // A retired topic still has its dead letter topic.
+            consumer.topics.retain(|topic| consumer.statuses.values().any(|one| one.topics.contains(topic)));
+            if consumer.topics.is_empty() {
+                consumer.topics.clone_from(&status.topics);
+            }
         }
 
         let topics = &consumer.topics;

@@ -1,20 +1,24 @@
 //! The commands of `brewctl inbox` that change a consumer or its waiting events.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
 use cli_common::output::{line, note, printable};
 use operations::{
+    Database,
     actions::{Action, Outcome},
     internal::{
         Control, WaitingSelection, control_consumer, control_in_database, decide_held_keys, decide_waiting,
-        export_waiting,
+        export_waiting, retire_topic, unserved_topics,
     },
 };
 use serde_json::json;
 
 use super::selector::{Consumer, ConsumerSelector};
 use crate::{attribution::Attribution, target::Target};
+
+/// A retry does not need Kafka, so it waits only briefly for the list of receivers.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub(crate) struct Change {
@@ -51,6 +55,28 @@ impl Change {
     fn print(&self, effect: &str) {
         let prefix = if self.dry_run { "dry run: " } else { "" };
         line(format_args!("{prefix}{}", printable(effect)));
+    }
+
+    fn print_for_consumer(&self, name: &str, effect: &str) {
+        if self.json {
+            line(format_args!("{:#}", json!({ "consumer": name, "effect": effect })));
+        } else {
+            self.print(effect);
+        }
+    }
+
+    async fn warn_of_unserved_topics(&self, database: &Database, name: &str) {
+        let find = async { anyhow::Ok(unserved_topics(database, &self.target.kafka(false)?, name).await?) };
+        let Ok(Ok(topics)) = tokio::time::timeout(GROUP_TIMEOUT, find).await else {
+            note("Kafka cannot be queried, so it is unknown whether a receiver serves these events");
+            return;
+        };
+
+        for topic in topics {
+            note(printable(&format!(
+                "warning: no running receiver serves {topic}; its events wait until one starts with --topic {topic}"
+            )));
+        }
     }
 }
 
@@ -93,6 +119,10 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
             change.print(&format!("{}: {effect}", target.id));
         }
     }
+    if action == Action::Redrive && !change.dry_run && !outcomes.is_empty() {
+        change.warn_of_unserved_topics(&database, &name).await;
+    }
+
     decided.context("cannot resolve the dead letters of version 1.2.0")?;
     Ok(if outcomes.iter().all(|outcome| outcome.changed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -116,11 +146,19 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
         control_in_database(&database, &name, control, decider, change.dry_run).await?
     };
 
-    if change.json {
-        line(format_args!("{:#}", json!({ "consumer": name, "effect": effect })));
-    } else {
-        change.print(&effect);
-    }
+    change.print_for_consumer(&name, &effect);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn retire_one_topic(change: Change, topic: &str) -> anyhow::Result<ExitCode> {
+    let database = change.selector.database()?;
+    let name = change.selector.one().await?.name;
+    let kafka = change.target.kafka(false)?;
+
+    let effect =
+        retire_topic(&database, &kafka, &name, topic, change.attribution.decider(), change.dry_run).await?;
+
+    change.print_for_consumer(&name, &effect);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -29,7 +29,13 @@ pub(crate) enum Command {
     /// Remove a consumer's registration and stored offsets, and keep its ids.
     ///
     /// Refuses while the group has members, or while events are waiting.
-    Retire(change::Change),
+    Retire {
+        /// Retire only this topic of a receiver. The receivers can keep running without it.
+        #[arg(long)]
+        topic: Option<String>,
+        #[command(flatten)]
+        change: change::Change,
+    },
     /// Turn a receiver's waiting events into dead letters, before a rollback to version 1.2.0.
     ///
     /// Stop every receiver of the consumer first. The keys stay held until `brewctl dlq` resolves the dead letters.
@@ -60,7 +66,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Pause(args) => change::control(args, Control::Pause).await,
         Command::Resume(args) => change::control(args, Control::Resume).await,
         Command::AcceptGap(args) => change::control(args, Control::AcceptGap).await,
-        Command::Retire(args) => change::control(args, Control::Retire).await,
+        Command::Retire { topic: None, change } => change::control(change, Control::Retire).await,
+        Command::Retire { topic: Some(topic), change } => change::retire_one_topic(change, &topic).await,
         Command::Export(args) => change::export(args).await,
         Command::Selftest { target, args } => consumer::run_with(&args, || target.kafka(false)).await,
         Command::Verify(args) => verify::run(args).await,

@@ -10,9 +10,9 @@ use anyhow::{Context, ensure};
 use cli_common::output::{line, printable};
 use messaging::{Group, admin};
 use operations::{
-    Database,
+    Database, Pool,
     dead_letters::{Subscription, TIMEOUT, consumed_topics},
-    internal::{ID_HEADERS, compare_inbox, find_gaps},
+    internal::{ID_HEADERS, compare_inbox, consumer_statuses, find_gaps},
     timestamp,
 };
 
@@ -51,7 +51,14 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let client = database.open().await?;
     let name = args.group.as_ref().unwrap_or(&args.of);
     let all_topics = Vec::from_iter(admin::topics(&kafka, TIMEOUT).await?.into_keys());
-    let topics = consumed_topics(&kafka, name, &all_topics).await?;
+    let mut topics = consumed_topics(&kafka, name, &all_topics).await?;
+    // The group keeps its offsets in a topic that a receiver has retired.
+    let status = consumer_statuses(&mut Pool::default(), &database).await?.remove(&args.of);
+    if let Some(receiver) = status.filter(|status| status.is_registered && *name == args.of) {
+        for topic in topics.extract_if(.., |topic| !receiver.topics.contains(topic)) {
+            line(format_args!("{topic}: not checked, because no receiver has registered it"));
+        }
+    }
     let group = Group::new(&kafka, name)?;
 
     let gaps = find_gaps(&client, &args.of, &group, name, &topics).await?;

@@ -1,4 +1,4 @@
-//! Pauses, resumes and retires a consumer, and accepts its gaps.
+//! Pauses, resumes and retires a consumer, retires one of its topics, and accepts its gaps.
 
 use inbox::internal::{Session, consumer_status};
 use messaging::{Group, KafkaOptions};
@@ -20,6 +20,12 @@ const ACCEPT_GAPS: &str = "
 const RETIRE: &str = "
     with offsets as (delete from inbox_offsets where consumer = $1)
     delete from inbox_consumers where consumer = $1";
+
+const RETIRE_TOPIC: &str = "
+    with offsets as (delete from inbox_offsets where consumer = $1 and topic = $2)
+    update inbox_consumers set topics = array_remove(topics, $2) where consumer = $1";
+
+const COUNT_WAITING: &str = "select count(*) as events from inbox_waiting where consumer = $1 and topic = $2";
 
 const AUDIT: &str = "
     insert into inbox_decisions (consumer, action, subject, by_whom, why) values ($1, $2, $3, $4, $5)";
@@ -114,6 +120,50 @@ pub async fn control_in_database(
     audit(session, control.as_str(), subject, decider).await?;
     tx.commit().await?;
     Ok(effect)
+}
+
+/// Removes `topic` from a receiver's registration and offsets, and returns a sentence about the effect.
+pub async fn retire_topic(
+    database: &Database,
+    kafka: &KafkaOptions,
+    consumer: &str,
+    topic: &str,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<String> {
+    let refuse = |why| Err(Error::Invalid(why));
+    let assigned = Group::new(kafka, consumer)?.assigned_topics(consumer).await?;
+    if assigned.is_none_or(|topics| topics.contains(topic)) {
+        return refuse(format!(
+            "the group {consumer} reads {topic}, or is rebalancing; restart every receiver without that topic"
+        ));
+    }
+
+    let mut client = open_migrated(database).await?;
+    let tx = database::session::begin(&mut client).await?;
+    let session = Session::new(tx.client(), consumer);
+    let status = consumer_status(session).await?;
+    if !status.is_registered || !status.topics.iter().any(|known| known == topic) {
+        return refuse(format!(
+            "no receiver has registered {topic} for {consumer}; see `brewctl inbox status`"
+        ));
+    }
+    let waiting: i64 = session.query(COUNT_WAITING, &[(&topic, Type::TEXT)]).await?[0].try_get("events")?;
+    if waiting > 0 {
+        return refuse(format!(
+            "{topic} has {waiting} waiting event(s); run a receiver with that topic until they are applied or skipped"
+        ));
+    }
+
+    if !dry_run {
+        session.query(RETIRE_TOPIC, &[(&topic, Type::TEXT)]).await?;
+        audit(session, "retire-topic", topic, decider).await?;
+        tx.commit().await?;
+    }
+    Ok(format!(
+        "{consumer} loses its offsets and gaps in {topic}, and its ids no longer outlive that topic's records. \
+         If you add the topic again, pass --start-from, or the events of pruned ids are applied twice."
+    ))
 }
 
 /// Fails if one of the consumer's groups has members.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inbox::internal::{Session, waiting};
-use messaging::KafkaOptions;
+use messaging::{Group, KafkaOptions};
 use outbox::Decider;
 use tokio_postgres::{error::SqlState, types::Type};
 use uuid::Uuid;
@@ -34,6 +34,9 @@ const STORE_IDS: &str = "
     select 0, '', event_id, $1 from unnest($2) event_id order by event_id
         on conflict do nothing
     returning event_id";
+
+const REQUESTED_TOPICS: &str = "
+    select distinct topic from inbox_waiting where (consumer, priority) = ($1, 0) and next_attempt_at is not null";
 
 const HELD_TOPICS: &str = "select distinct topic from dead_letter_waits where consumer = $1";
 
@@ -97,6 +100,25 @@ pub async fn decide_waiting(
 
     let target = |row: i64| Target::new(Kind::WaitingEvent, &database.name, row);
     Ok(effects.into_iter().map(|(row, effect)| outcome(target(row), effect)).collect())
+}
+
+/// Returns the topics in which an operator's retry waits, but which no running receiver reads.
+pub async fn unserved_topics(
+    database: &Database,
+    kafka: &KafkaOptions,
+    consumer: &str,
+) -> Result<Vec<String>> {
+    let Some(served) = Group::new(kafka, consumer)?.assigned_topics(consumer).await? else {
+        return Ok(Vec::new());
+    };
+
+    let client = database.open().await?;
+    let mut topics = Vec::new();
+    for row in Session::new(&client, consumer).query(REQUESTED_TOPICS, &[]).await? {
+        topics.push(row.try_get("topic")?);
+    }
+    topics.retain(|topic| !served.contains(topic));
+    Ok(topics)
 }
 
 /// Returns the effect on each of `rows` that still exists.
