@@ -5,7 +5,7 @@ pub use inbox::internal::{ConsumerStatus, INCARNATION};
 pub use crate::{
     compaction::{objection, reroute_objection},
     consumers::{
-        consumer_statuses,
+        active_consumers, consumer_statuses,
         control::{Control, control_consumer, control_in_database, retire_topic},
         decide::{WaitingSelection, decide_held_keys, decide_waiting, unserved_topics},
         export::export_waiting,

@@ -86,6 +86,9 @@ async fn discard_imports_the_successors_and_export_turns_them_into_dead_letters_
     assert_eq!(listed(&app.database, "dlq list", "from").await, origins);
     assert_eq!(app.database.number("select count(*) from dead_letter_waits").await, 2);
     assert_eq!(status(&app).await, Value::Null);
+
+    let shown = brewctl(&app.database, "inbox status").await.unwrap();
+    assert!(shown.contains(&format!("brewctl dlq list --of {}", app.consumer)), "{shown}");
 }
 
 #[tokio::test]

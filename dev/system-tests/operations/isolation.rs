@@ -54,6 +54,8 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
     shop.customers.load(10, SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 20).await;
 
+    let status = shop.brew(&format!("inbox status --url {}", shop.database(INVENTORY).url)).await;
+    assert!(status.contains("brewctl dlq list --of inventory-service"), "{status}");
     let listed = shop.brew("dlq list --of inventory-service").await;
     assert!(listed.contains("order-1") && listed.contains("no milk"), "{listed}");
 

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail, ensure};
 use operations::{
     Database, Pool,
-    internal::{ConsumerStatus, consumer_statuses, open_migrated},
+    internal::{ConsumerStatus, active_consumers, consumer_statuses, open_migrated},
 };
+
+type Statuses = BTreeMap<String, ConsumerStatus>;
 
 #[derive(clap::Args)]
 pub(crate) struct ConsumerSelector {
@@ -28,19 +30,34 @@ impl ConsumerSelector {
         Database::at(&self.url).context("--url")
     }
 
-    /// Returns the consumer that --of names, or else every consumer.
-    pub(super) async fn all(&self) -> anyhow::Result<BTreeMap<String, ConsumerStatus>> {
+    /// Returns the consumer that --of names, or else every consumer that has a registration, offsets or waiting events.
+    pub(super) async fn all(&self) -> anyhow::Result<Statuses> {
+        self.select(self.with_state().await?)
+    }
+
+    /// Like [`Self::all`], but includes the consumers that store only their ids.
+    pub(super) async fn all_known(&self) -> anyhow::Result<Statuses> {
+        let mut statuses = self.with_state().await?;
+        for name in active_consumers(&self.database()?).await? {
+            statuses.entry(name).or_default();
+        }
+        self.select(statuses)
+    }
+
+    async fn with_state(&self) -> anyhow::Result<Statuses> {
         let database = self.database()?;
         let mut pool = Pool::default();
         pool.give_back(&database, open_migrated(&database).await?);
-        let mut statuses = consumer_statuses(&mut pool, &database).await?;
+        Ok(consumer_statuses(&mut pool, &database).await?)
+    }
 
+    fn select(&self, mut statuses: Statuses) -> anyhow::Result<Statuses> {
         if let Some(only) = &self.of {
             statuses.retain(|name, _| name == only);
             ensure!(
                 !statuses.is_empty(),
                 "{only} has no registration, offsets or waiting events in {}; check --of and --url",
-                database.name
+                self.database()?.name
             );
         }
         Ok(statuses)

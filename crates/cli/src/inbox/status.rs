@@ -68,7 +68,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let database = args.selector.database()?;
     let mut pool = Pool::default();
     let mut reports = Vec::new();
-    for (consumer, status) in args.selector.all().await? {
+    // Scripts may rely on the entries of the released JSON.
+    let statuses = if args.json { args.selector.all().await? } else { args.selector.all_known().await? };
+    for (consumer, status) in statuses {
         let failures = waiting_failures(&mut pool, &database, &consumer, args.count as usize).await?;
         let events = failures.into_iter().map(FailedEvent::new).collect::<anyhow::Result<_>>()?;
         reports.push(Report { consumer, status, events });
@@ -101,6 +103,9 @@ fn show(Report { consumer, status, events }: &Report) {
             "held keys",
             &format!("{keys_behind_dead_letters} behind dead letters; see `brewctl dlq list`"),
         );
+    }
+    if !status.is_registered {
+        field("dead letters", &format!("see `brewctl dlq list --of {consumer}`"));
     }
     status.gaps.iter().for_each(|gap| field("gap", gap));
 

@@ -4,12 +4,12 @@ pub(crate) mod control;
 pub(crate) mod decide;
 pub(crate) mod export;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use inbox::internal::{ConsumerStatus, Session, consumer_status};
 use tokio_postgres::Client;
 
-use crate::{Database, Error, Pool, Result, connection::begin_search};
+use crate::{Database, Error, Pool, Result, connection::begin_search, dead_letters::consumer_names};
 
 const NAMES: &str = "
     select consumer from inbox_consumers union select consumer from inbox_offsets
@@ -42,6 +42,16 @@ pub async fn consumer_statuses(
 
     pool.give_back(database, client);
     Ok(statuses)
+}
+
+/// Returns the names of the consumers that have stored ids or offsets, and are not retired. Returns none if this role
+/// may not read the ids.
+pub async fn active_consumers(database: &Database) -> Result<BTreeSet<String>> {
+    let mut client = database.open().await?;
+    if !can_read(&client, "processed_outbox_ids").await? {
+        return Ok(BTreeSet::new());
+    }
+    Ok(consumer_names(&mut client).await?.active)
 }
 
 /// Whether the tables of the migration `inbox_0009` exist, and this role may read them.
