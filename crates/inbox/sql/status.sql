@@ -16,7 +16,6 @@ select exists (select from inbox_consumers where consumer = $1) as is_registered
        count(*) filter (where failure = 'unavailable') as unavailable,
        count(*) filter (where failure = 'no_proof' and is_parked) as without_proof,
        count(*) filter (where failure = 'dead_letter') as without_dead_letter,
-       coalesce(sum(bytes), 0) as bytes,
-       coalesce(date_part('epoch', now() - min(stored_at)) * 1000, 0)::bigint as oldest_age_ms
+       coalesce(sum(bytes), 0) as bytes
   from inbox_waiting
  where consumer = $1

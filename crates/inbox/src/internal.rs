@@ -8,7 +8,7 @@ pub use crate::{
     blocked::held_offsets,
     offsets::{count_gaps, describe_gap, record_gap},
     session::{Parameters, Session, Statements},
-    status::{ConsumerStatus, OLD_AFTER, consumer_status},
+    status::{Backlog, ConsumerStatus, OLD_AFTER, backlogs, consumer_status},
     text::{escape_text, stored_text_in},
 };
 

@@ -37,8 +37,31 @@ pub struct ConsumerStatus {
     pub without_dead_letter: i64,
     /// The size of all waiting records.
     pub bytes: i64,
-    /// The time since the oldest waiting event was stored, or 0.
+    /// The longest time for which a key has made no progress, or 0. The age of a draining backlog does not count.
     pub oldest_age_ms: i64,
+    /// The partitions that have a backlog.
+    pub backlog: Vec<Backlog>,
+}
+
+/// The queued events of one partition that no failed event holds back. They count as lag.
+#[derive(Clone, Debug, Serialize)]
+pub struct Backlog {
+    /// The partition's topic.
+    pub topic: String,
+    /// The partition's number.
+    pub partition: i32,
+    /// The number of events.
+    pub events: i64,
+    /// The size of their records.
+    pub bytes: i64,
+}
+
+/// The result of [`backlogs`].
+#[derive(Default)]
+pub struct Backlogs {
+    /// The partitions that have a backlog.
+    pub partitions: Vec<Backlog>,
+    oldest_age_ms: i64,
 }
 
 impl ConsumerStatus {
@@ -64,6 +87,7 @@ impl ConsumerStatus {
 /// Reads the consumer's state. The inbox must have the migration `inbox_0009`.
 pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Error> {
     let row = &session.query(include_str!("../sql/status.sql"), &[]).await?[0];
+    let Backlogs { partitions: backlog, oldest_age_ms } = backlogs(session).await?;
     Ok(ConsumerStatus {
         is_registered: row.try_get("is_registered")?,
         is_paused: row.try_get("is_paused")?,
@@ -77,6 +101,24 @@ pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Err
         without_proof: row.try_get("without_proof")?,
         without_dead_letter: row.try_get("without_dead_letter")?,
         bytes: row.try_get("bytes")?,
-        oldest_age_ms: row.try_get("oldest_age_ms")?,
+        oldest_age_ms,
+        backlog,
     })
+}
+
+/// Reads all of the consumer's waiting events.
+pub async fn backlogs(session: Session<'_>) -> Result<Backlogs, Error> {
+    let mut found = Backlogs::default();
+    for row in session.query(include_str!("../sql/backlog.sql"), &[]).await? {
+        found.oldest_age_ms = found.oldest_age_ms.max(row.try_get("oldest_age_ms")?);
+        found.partitions.push(Backlog {
+            topic: row.try_get("topic")?,
+            partition: row.try_get("partition")?,
+            events: row.try_get("events")?,
+            bytes: row.try_get("bytes")?,
+        });
+    }
+
+    found.partitions.retain(|backlog| backlog.events > 0);
+    Ok(found)
 }

@@ -113,7 +113,7 @@ pub const RELAY_CLAIM: Metric =
 /// The number of consumed events, by outcome.
 pub const CONSUMER_EVENTS: Metric = counter(
     "brew_consumer_events_total",
-    "Consumed events by outcome: inserted (applied), skipped (duplicate) or held (behind a dead letter).",
+    "Consumed events by outcome: inserted (applied), skipped (duplicate) or held (behind an earlier event).",
     &["group", "outcome"],
 );
 /// The consumer lag in records.
@@ -252,7 +252,13 @@ pub const CONSUMER_WAITING: Metric = gauge(
 /// The age of a receiver's oldest waiting event.
 pub const CONSUMER_OLDEST: Metric = gauge(
     "brew_consumer_oldest_waiting_age_seconds",
-    "Time since the oldest waiting event was stored in a consumer's database.",
+    "The longest time for which a key in a consumer's database has made no progress.",
+    &["group"],
+);
+/// A receiver's current batch size.
+pub const CONSUMER_BATCH_LIMIT: Metric = gauge(
+    "brew_consumer_batch_limit_events",
+    "The most events that inbox-receiver puts into a batch now. Failures lower it below --batch.",
     &["group"],
 );
 /// Whether a receiver is paused.
@@ -267,7 +273,7 @@ pub const CONSUMER_GAPS: Metric = gauge(
 /// Records that a consumer group has not committed.
 pub const GROUP_LAG: Metric = gauge(
     "brew_group_lag_records",
-    "Records that a consumer group has not committed. Exported by the console.",
+    "Records that a consumer group has not committed, plus a receiver's stored backlog. Exported by the console.",
     &["group", "topic"],
 );
 /// Members of a consumer group, or 0 during a rebalance.
@@ -318,6 +324,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         CONSUMER_STUCK,
         CONSUMER_WAITING,
         CONSUMER_OLDEST,
+        CONSUMER_BATCH_LIMIT,
         CONSUMER_PAUSED,
         CONSUMER_GAPS,
         GROUP_LAG,

@@ -3,6 +3,8 @@
 update inbox_waiting w
    set event_id = coalesce($4, event_id), attempts = greatest(attempts, $5),
        failure = coalesce($6, failure), last_error = case when $6 is null then last_error else inbox_text($7) end,
+       -- The time in a healthy backlog does not count as waiting.
+       stored_at = case when failure is null and $6 is not null then now() else stored_at end,
        may_commit = may_commit or $8, is_unproved = is_unproved or $9,
        dead_letter_partition = coalesce($15, dead_letter_partition),
        dead_letter_offset = coalesce($16, dead_letter_offset),

@@ -26,7 +26,7 @@ use crate::{
     partitions::Survey,
     rules::{
         DeadLetter, Request,
-        retry::{Answer, Outcome},
+        retry::{Answer, Failure, Outcome},
     },
     settings::Settings,
     store::{self, Finished, Job, Store},
@@ -83,8 +83,9 @@ impl Clients {
                     "failed to deliver a batch; retrying its events"
                 );
             }
-        } else if !matches!(answer.outcome, Outcome::Success | Outcome::Rejected | Outcome::TooLarge) {
-            let reason = answer.outcome.failure().label();
+        } else if let Some(failure) = answer.outcome.failure().filter(|failure| *failure != Failure::Rejected)
+        {
+            let reason = failure.label();
             count_retry(consumer, reason);
             if let Some(times) = self.failures.count(reason) {
                 let event_id = event.id.map(tracing::field::display);

@@ -9,6 +9,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use inbox::internal::Backlog;
 use messaging::internal::{GroupOffset, ManualMember, PartitionLog, TopicPartition, Verbatim};
 
 use crate::{
@@ -35,6 +36,8 @@ struct Assigned {
     since: Instant,
     /// The result of the latest survey that started after `since`.
     log: Option<PartitionLog>,
+    /// The latest survey's start and result. Unlike `log`, it outlasts a deactivation.
+    last_survey: Option<Surveyed>,
     /// `None` until the partition is active.
     generation: Option<SystemTime>,
     is_paused: bool,
@@ -44,11 +47,18 @@ struct Assigned {
     unrecorded_gap: Option<Gap>,
 }
 
+#[derive(Clone, Copy)]
+struct Surveyed {
+    started_at: Instant,
+    log: PartitionLog,
+}
+
 impl Assigned {
     fn new() -> Self {
         Self {
             since: Instant::now(),
             log: None,
+            last_survey: None,
             generation: None,
             is_paused: true,
             known_end: 0,
@@ -59,7 +69,8 @@ impl Assigned {
 
     fn deactivate(&mut self, name: &Partition, delivery: &mut Delivery) {
         delivery.revoke(name);
-        *self = Self { is_paused: self.is_paused, truncated_at: self.truncated_at, ..Self::new() };
+        let Self { is_paused, truncated_at, last_survey, .. } = *self;
+        *self = Self { is_paused, truncated_at, last_survey, ..Self::new() };
     }
 
     /// Compaction and transaction markers also leave offsets out, but they do not move the log's start.
@@ -100,7 +111,7 @@ impl<'a> Partitions<'a> {
         // The poll that returned this record may also have run a rebalance.
         self.follow_rebalance(delivery);
         let name = TopicPartition { topic: record.topic.clone(), partition: record.partition };
-        let Some(next_offset) = delivery.window(&name).map(|window| window.next_offset) else { return };
+        let Some(next_offset) = delivery.lanes.window(&name).map(|window| window.next_offset) else { return };
         let Some((name, assigned)) = self.assigned.range_mut::<TopicPartition, _>(&name..=&name).next()
         else {
             return;
@@ -135,12 +146,18 @@ impl<'a> Partitions<'a> {
             return;
         }
 
+        let has_unread_records = survey.logs.iter().any(|(name, log)| {
+            delivery.lanes.window(name).is_some_and(|window| window.next_offset < log.end)
+        });
+        delivery.starvation.set_has_unread_records(has_unread_records);
+
         for (name, assigned) in
             self.assigned.iter_mut().filter(|(_, assigned)| assigned.since <= survey.started_at)
         {
             let Some(&log) = survey.logs.get(name) else { continue };
             assigned.log = Some(log);
-            let Some(window) = delivery.window(name) else { continue };
+            assigned.last_survey = Some(Surveyed { started_at: survey.started_at, log });
+            let Some(window) = delivery.lanes.window(name) else { continue };
             if !matches!(log.committed, GroupOffset::Tracked(offset) if offset <= window.stored_offset) {
                 self.member.commit(name, window.stored_offset);
             }
@@ -196,7 +213,7 @@ impl<'a> Partitions<'a> {
                 assigned.deactivate(name, delivery);
             }
             let (Some(window), Some(log), Some(generation)) =
-                (delivery.window(name), assigned.log, assigned.generation)
+                (delivery.lanes.window(name), assigned.log, assigned.generation)
             else {
                 continue;
             };
@@ -219,16 +236,17 @@ impl<'a> Partitions<'a> {
         }
     }
 
-    /// librdkafka's own figure stands still while a partition is paused.
-    pub(crate) fn lag(&self, topic: &str, delivery: &Delivery) -> i64 {
+    /// Includes the stored `backlog`. librdkafka's own figure stands still while a partition is paused.
+    pub(crate) fn lag(&self, topic: &str, delivery: &Delivery, backlog: &[Backlog]) -> i64 {
         let lag_of = |(name, assigned): (&Partition, &Assigned)| {
-            let log = assigned.log.filter(|_| name.topic == topic)?;
-            let offset = match (delivery.window(name), log.committed) {
+            let log = assigned.last_survey.filter(|_| name.topic == topic)?.log;
+            let offset = match (delivery.lanes.window(name), log.committed) {
                 (Some(window), _) => window.stored_offset,
                 (None, GroupOffset::Tracked(offset) | GroupOffset::Reset(offset)) => offset,
                 (None, GroupOffset::Missing) => log.start,
             };
-            Some((log.end - offset.max(log.start)).max(0))
+            let stored = backlog.iter().find(|one| one.topic == topic && one.partition == name.partition);
+            Some((log.end - offset.max(log.start)).max(0) + stored.map_or(0, |backlog| backlog.events))
         };
         self.assigned.iter().filter_map(lag_of).sum()
     }

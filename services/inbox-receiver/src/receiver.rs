@@ -20,8 +20,8 @@ use crate::{
     event::Partition,
     partitions::Partitions,
     report::Reporter,
-    rules::{Delivery, retry::Priority},
-    store::{Finished, Job, Save},
+    rules::{Delivery, Share},
+    store::{Finished, Job, Limited, Save},
 };
 
 const TICK: Duration = Duration::from_millis(50);
@@ -80,7 +80,7 @@ struct Receiver<'a> {
 /// What the latest save allows.
 struct Permit {
     is_paused: bool,
-    full: Vec<Partition>,
+    limited: Limited,
     /// The partitions that have started since then, and may be full too.
     uncounted: Vec<Partition>,
 }
@@ -121,7 +121,7 @@ impl<'a> Receiver<'a> {
             }
 
             let can_poll =
-                !self.is_stopping && (!self.delivery.is_full() || now > self.had_room_at + PAUSE_AFTER);
+                !self.is_stopping && (!self.delivery.lanes.is_full() || now > self.had_room_at + PAUSE_AFTER);
             tokio::select! {
                 record = self.member.receive(), if can_poll => self.receive(record?)?,
                 Some(done) = self.running.next() => {
@@ -148,7 +148,7 @@ impl<'a> Receiver<'a> {
 
     fn has_stopped(&self) -> bool {
         let needs_database = self.permit.is_some() && (self.has_job || self.delivery.has_checks());
-        self.is_stopping && self.delivery.requests == 0 && !self.has_dead_letters && !needs_database
+        self.is_stopping && self.delivery.slots.requests() == 0 && !self.has_dead_letters && !needs_database
     }
 
     /// Takes the prefetched records too, so that they share a check.
@@ -156,7 +156,7 @@ impl<'a> Receiver<'a> {
         for count in 1.. {
             let Some(record) = next.take() else { break };
             self.partitions.receive(record, &mut self.delivery, &self.clients.settings.id_header);
-            if count < RECORDS_PER_POLL && !self.delivery.is_full() {
+            if count < RECORDS_PER_POLL && !self.delivery.lanes.is_full() {
                 next = self.member.receive().now_or_never().transpose()?.flatten();
             }
         }
@@ -174,6 +174,7 @@ impl<'a> Receiver<'a> {
 
         self.pause_partitions(now);
         self.start_requests(now);
+        self.delivery.watch_starvation(now);
         self.start_dead_letters();
         self.start_survey(now);
         if let Some(job) = self.next_job(now) {
@@ -182,19 +183,20 @@ impl<'a> Receiver<'a> {
             self.running.push(self.clients.run_job(job).boxed());
         }
 
-        let full = self.permit.as_ref().map_or(0, |permit| permit.full.len());
+        let full = self.permit.as_ref().map_or(0, |permit| permit.limited.full);
         self.reporter.update(now, &mut self.delivery, &self.partitions, self.member, full);
         delay_end.map_or(now + TICK, |end| end.min(now + TICK))
     }
 
     fn pause_partitions(&mut self, now: Instant) {
-        if !self.delivery.is_full() {
+        if !self.delivery.lanes.is_full() {
             self.had_room_at = now;
         }
         let permit =
             self.permit.as_ref().filter(|permit| !permit.is_paused && now <= self.had_room_at + PAUSE_AFTER);
         self.partitions.pause(|name| {
-            permit.is_none_or(|permit| permit.full.contains(name) || permit.uncounted.contains(name))
+            permit
+                .is_none_or(|permit| permit.limited.paused.contains(name) || permit.uncounted.contains(name))
         });
     }
 
@@ -245,7 +247,7 @@ impl<'a> Receiver<'a> {
         if !startable.is_empty() {
             return Some(Job::Start(startable));
         }
-        if !self.delivery.has_free_slot() && now < self.job_ended_at + LINGER {
+        if !self.delivery.slots.has_free() && now < self.job_ended_at + LINGER {
             return None;
         }
         if self.delivery.has_urgent_changes() && !(self.was_last_job_a_save && self.delivery.has_checks()) {
@@ -259,9 +261,10 @@ impl<'a> Receiver<'a> {
         let changes = self.delivery.take_changes();
         self.reporter.log_unproved(&changes);
 
-        let room = Priority::ALL.map(|priority| self.delivery.room(priority));
-        let room = if self.is_stopping { Default::default() } else { room };
-        Job::Save(Box::new(Save { partitions, changes, loaded_rows: self.delivery.loaded_rows(), room }))
+        let lanes = &self.delivery.lanes;
+        let room =
+            if self.is_stopping { Default::default() } else { Share::ALL.map(|share| lanes.room(share)) };
+        Job::Save(Box::new(Save { partitions, changes, loaded_rows: lanes.loaded_rows(), room }))
     }
 
     fn finish(&mut self, done: Done) {
@@ -315,8 +318,11 @@ impl<'a> Receiver<'a> {
             }
             Finished::Saved(saved) => {
                 self.next_save = now + SAVE_INTERVAL;
-                self.permit =
-                    Some(Permit { is_paused: saved.is_paused, full: saved.full, uncounted: Vec::new() });
+                self.permit = Some(Permit {
+                    is_paused: saved.is_paused,
+                    limited: saved.limited,
+                    uncounted: Vec::new(),
+                });
                 saved.due.into_iter().for_each(|run| self.delivery.load(run));
                 for (name, passed) in saved.offsets.iter().filter(|(_, passed)| !passed.is_empty()) {
                     self.member.store_offset(name, passed.end);

@@ -133,8 +133,13 @@ impl Reporter {
             }
         }
         for topic in self.settings.topics() {
-            let lag = partitions.lag(&topic, delivery);
+            let lag = partitions.lag(&topic, delivery, &self.sample.borrow().status.backlog);
             metrics::gauge(&catalogue::CONSUMER_LAG).record(lag as f64, &self.labels("topic", &topic));
+        }
+        if self.settings.handler.batch > 0 {
+            let labels = [KeyValue::new("group", self.settings.consumer.as_str())];
+            metrics::gauge(&catalogue::CONSUMER_BATCH_LIMIT)
+                .record(delivery.batch_size.limit(now) as f64, &labels);
         }
 
         let is_saving = self.saved_at.is_some_and(|at| now < at + STALL)
@@ -153,7 +158,7 @@ impl Reporter {
     fn update_stuck_keys(&mut self, delivery: &Delivery, full_partitions: usize) {
         let Sample { status, has_other_database } = self.sample.borrow().clone();
         let handler = &delivery.handler;
-        let in_outage = if handler.is_down() { delivery.keys().max(1) as i64 } else { 0 };
+        let in_outage = if handler.is_down() { delivery.lanes.len().max(1) as i64 } else { 0 };
 
         self.set_stuck(&UNAVAILABLE, in_outage.max(status.unavailable));
         self.set_stuck(&FAILING, if handler.failures >= MANY_FAILURES { status.retrying } else { 0 });

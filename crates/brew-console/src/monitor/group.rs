@@ -113,6 +113,7 @@ impl Watched {
         consumer.is_stopped = false;
 
         let patience = if consumer.members.is_empty() { Duration::ZERO } else { STUCK_AFTER };
+        let backlogs = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.backlog));
         for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
             *consumer.lag_by_topic.entry(topic.to_owned()).or_default() += lag;
             let committed = next.get(topic, partition);
@@ -122,7 +123,9 @@ impl Watched {
             if known.committed != committed {
                 *known = new;
             }
-            if end <= known.empty_until {
+            // A large backlog pauses its partition. The age of the waiting events shows whether it drains.
+            let has_backlog = backlogs.iter().any(|one| one.topic == topic && one.partition == partition);
+            if end <= known.empty_until || has_backlog {
                 known.since = None;
             } else if now - *known.since.get_or_insert(now) > patience && !consumer.is_stopped {
                 let to = Offsets::from_iter([(topic, partition, end)]);
@@ -130,6 +133,12 @@ impl Watched {
                 known.empty_until = if known.has_record { committed } else { end };
                 consumer.is_stopped = known.has_record;
             }
+        }
+
+        for backlog in backlogs {
+            consumer.is_stopped |= consumer.members.is_empty();
+            *consumer.lag_by_topic.entry(backlog.topic.clone()).or_default() += backlog.events;
+            consumer.lag = consumer.lag.map(|lag| lag + backlog.events);
         }
 
         // A pause has its own warning and alert.

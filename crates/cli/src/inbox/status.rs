@@ -94,6 +94,10 @@ fn show(Report { consumer, status, events }: &Report) {
     field("topics", &status.topics.join(", "));
     field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
 
+    let backlog: i64 = status.backlog.iter().map(|backlog| backlog.events).sum();
+    if backlog > 0 {
+        field("backlog", &format!("{backlog} of the queued events wait only for the handler's speed"));
+    }
     if status.waiting() > 0 {
         let age = Duration::from_secs(status.oldest_age_ms.max(0).unsigned_abs() / 1000);
         field("oldest", &humantime::format_duration(age).to_string());

@@ -8,400 +8,254 @@
 //! 3. Another check finds its id, and the lane's next event starts. Otherwise [`retry`] decides what follows.
 //!    The same query checks the next event, which saves a busy key one round trip in two.
 //!
-//! A lane that cannot continue is stored, and leaves memory. The caller takes work from the `take_` methods, and passes
-//! the results back. It must run checks and [`Changes`] in turn, and revoke all partitions if one of those fails.
+//! A lane is stored, and leaves memory, if it cannot continue or if it [starves](starvation) other keys.
+//!
+//! The caller takes work from the `take_` methods, and passes the results back. It must run checks and [`Changes`] in
+//! turn, and revoke all partitions if one of those fails.
 
 mod batch_size;
+mod carryover;
+mod lanes;
 mod outage;
 pub(crate) mod position;
+#[cfg(test)]
+mod progress_tests;
 pub(crate) mod retry;
+mod slots;
+mod starvation;
 #[cfg(test)]
 mod tests;
 mod window;
+mod work;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     mem::take,
-    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use messaging::{Ack, internal::TopicPartition};
-use uuid::Uuid;
+use messaging::Ack;
 
-use crate::event::{Event, KeyHash, Partition};
+use crate::event::{Event, Partition};
 use batch_size::BatchSize;
+use carryover::{Carryover, Failed};
+use lanes::{Answered, LaneId, Lanes};
+pub(crate) use lanes::{Size, WINDOW};
 use outage::HandlerState;
-use retry::{Answer, Failure, History, MAX_OVERLOAD_DELAY, Outcome, Policy, Priority, Schedule, Verdict};
-use window::Window;
+use retry::{Answer, Failure, MAX_OVERLOAD_DELAY, Outcome, Policy, Priority, Schedule, Verdict};
+use slots::{Slot, Slots};
+use starvation::Starvation;
+pub(crate) use work::{Changes, DeadLetter, Request, Run, Share, Standing, Tally, Ticket, Waiting};
 
-/// The limit for unfinished records from Kafka.
-const WINDOW: Size = Size { events: 5_000, bytes: 8 << 20 };
-/// The limit for all records beyond the stored offsets. Of a finished one, only the id is kept.
-const MAX_UNSTORED_OFFSETS: usize = 100_000;
-/// The limit for loaded waiting events of each priority.
-const LOADED: Size = Size { events: 1_000, bytes: 2 << 20 };
 const MAX_CHECKS: usize = 1_000;
 /// How long an id may take to appear after a 2xx. Some frameworks commit after they have responded.
 const PROOF_WAIT: Duration = Duration::from_secs(2);
 
-type LaneId = u64;
-
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Size {
-    pub(crate) events: usize,
-    pub(crate) bytes: usize,
-}
-
-/// Names a lane's first event while the caller works on it.
-pub(crate) struct Ticket {
-    lane: LaneId,
-    pub(crate) event: Arc<Event>,
-    /// Whether the event was second in its lane. Its check counts only if the first event turns out to be applied.
-    is_successor: bool,
-}
-
-/// The result of a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    Open,
-    Applied,
-    /// The event has an unsettled predecessor, or it comes from Kafka and its position is stored already.
-    Held,
-}
-
-pub(crate) struct Request {
-    /// There is always one.
-    pub(crate) tickets: Vec<Ticket>,
-    is_split: bool,
-    is_retry: bool,
-    is_probe: bool,
-}
-
-pub(crate) struct DeadLetter {
-    pub(crate) ticket: Ticket,
-    pub(crate) reason: String,
-}
-
-/// A due waiting event, and some of its successors.
-pub(crate) struct Run {
-    pub(crate) partition: Partition,
-    pub(crate) priority: Priority,
-    pub(crate) history: History,
-    pub(crate) events: VecDeque<Arc<Event>>,
-}
-
-/// The writes of one transaction.
-#[derive(Default)]
-pub(crate) struct Changes {
-    pub(crate) offsets: BTreeMap<Partition, Range<i64>>,
-    /// The ids that the offsets pass. Each must be in the inbox or belong to a waiting event.
-    pub(crate) passed: Vec<Uuid>,
-    pub(crate) waiting: Vec<Waiting>,
-    /// The waiting events to delete. Their ids must be in the inbox.
-    pub(crate) applied: Vec<Arc<Event>>,
-}
-
-pub(crate) struct Waiting {
-    pub(crate) event: Arc<Event>,
-    pub(crate) history: History,
-    pub(crate) schedule: Schedule,
-    pub(crate) holds_key: bool,
-}
-
-/// Counts events for the metrics.
-#[derive(Default)]
-pub(crate) struct Tally {
-    pub(crate) applied: u64,
-    pub(crate) duplicates: u64,
-    pub(crate) held: u64,
-}
-
-struct Lane {
-    /// The history belongs to the first event. There is always one.
-    run: Run,
-    /// The answer that the next check judges.
-    answered: Option<Answered>,
-    /// The largest batch for the first event, after one of its batches has failed.
-    split_size: Option<usize>,
-}
-
-impl Lane {
-    /// An event that has failed or timed out, or that cannot be posted, goes alone.
-    fn batch_limit(&self) -> Option<usize> {
-        let Run { history, events, priority, .. } = &self.run;
-        let is_alone = history.attempts > 0
-            || history.is_unproved
-            || *priority == Priority::TimedOut
-            || events[0].id.is_none();
-        if is_alone { Some(1) } else { self.split_size }
-    }
-}
-
-struct Failed {
-    history: History,
-    schedule: Schedule,
-}
-
-struct Answered {
-    answer: Arc<Answer>,
-    /// The number of events in the request.
-    events: usize,
-    at: Instant,
-    is_probe: bool,
-}
-
 pub(crate) struct Delivery {
     policy: Policy,
+    pub(crate) lanes: Lanes,
+    pending: Pending,
+    pub(crate) slots: Slots,
+    pub(crate) batch_size: BatchSize,
     pub(crate) handler: HandlerState,
+    pub(crate) starvation: Starvation,
+    carryover: Carryover,
     pub(crate) tally: Tally,
-    windows: BTreeMap<Partition, Window>,
-    open: Size,
-    unstored_offsets: usize,
+}
 
-    lanes: HashMap<LaneId, Lane>,
-    last_lane: LaneId,
-    /// The lane to which each key's records from Kafka are added.
-    kafka_lanes: HashMap<(i32, KeyHash), LaneId>,
-    // A lane is in one of the next five collections, unless the caller has its ticket.
-    unchecked: VecDeque<LaneId>,
-    ready: [VecDeque<LaneId>; Priority::ALL.len()],
-    delayed: BTreeSet<(Instant, LaneId)>,
-    dead: Vec<LaneId>,
-    unstored: BTreeMap<LaneId, Schedule>,
-    applied_rows: Vec<Arc<Event>>,
+/// The work that is not a request. A lane is in one of these collections, unless it waits for a slot or the caller has
+/// its ticket.
+#[derive(Default)]
+struct Pending {
+    checks: VecDeque<LaneId>,
+    delayed_checks: BTreeSet<(Instant, LaneId)>,
+    dead_letters: Vec<LaneId>,
+    to_store: BTreeMap<LaneId, Schedule>,
+    /// The applied waiting events.
+    to_delete: Vec<Arc<Event>>,
+    /// Whether one of those was the last of its lane, so that its key waits for the next load.
     has_finished_run: bool,
-
-    /// The keys that have a request. It can outlast its lane.
-    busy_keys: HashSet<KeyHash>,
-    pub(crate) requests: usize,
-    retries_in_flight: usize,
-    batch_size: BatchSize,
-    /// The events of revoked lanes for which a request may still commit.
-    interrupted: BTreeSet<Uuid>,
-    /// The failures in the latest changes, and in changes that did not commit. Such an event is stored without another
-    /// request, or a full disk would repeat its effects and dead letters without end.
-    saving: BTreeMap<Uuid, Failed>,
-    unsaved: BTreeMap<Uuid, Failed>,
 }
 
 impl Delivery {
     pub(crate) fn new(policy: Policy) -> Self {
         Self {
             policy,
-            handler: HandlerState::default(),
-            tally: Tally::default(),
-            windows: BTreeMap::new(),
-            open: Size::default(),
-            unstored_offsets: 0,
-            lanes: HashMap::new(),
-            last_lane: 0,
-            kafka_lanes: HashMap::new(),
-            unchecked: VecDeque::new(),
-            ready: Default::default(),
-            delayed: BTreeSet::new(),
-            dead: Vec::new(),
-            unstored: BTreeMap::new(),
-            applied_rows: Vec::new(),
-            has_finished_run: false,
-            busy_keys: HashSet::new(),
-            requests: 0,
-            retries_in_flight: 0,
+            lanes: Lanes::default(),
+            pending: Pending::default(),
+            slots: Slots::new(policy.concurrency),
             batch_size: BatchSize::new(policy.max_batch),
-            interrupted: BTreeSet::new(),
-            saving: BTreeMap::new(),
-            unsaved: BTreeMap::new(),
+            handler: HandlerState::default(),
+            starvation: Starvation::default(),
+            carryover: Carryover::default(),
+            tally: Tally::default(),
         }
     }
 
     pub(crate) fn assign(&mut self, partition: Partition, offset: i64) {
-        self.windows.insert(partition, Window::starting_at(offset));
+        self.lanes.assign(partition, offset);
     }
 
     /// Forgets the partition's lanes. Later results for them are ignored.
     pub(crate) fn revoke(&mut self, partition: &Partition) {
-        self.unstored_offsets -= self.windows.remove(partition).map_or(0, |window| window.len());
         // After a restore, these row ids can belong to other events.
-        self.applied_rows.clear();
+        self.pending.to_delete.clear();
 
-        let revoked = self.lanes.iter().filter(|(_, lane)| lane.run.partition == *partition);
-        for id in Vec::from_iter(revoked.map(|(id, _)| *id)) {
-            let Some(Run { history, events, .. }) = self.remove_lane(id) else { continue };
-            if history.may_commit || self.busy_keys.contains(&events[0].key_hash) {
-                self.interrupted.extend(events[0].id);
+        for Run { history, events, .. } in self.lanes.revoke(partition) {
+            if let Some(id) = events[0].id
+                && (history.may_commit || self.slots.is_busy(&events[0]))
+            {
+                self.carryover.add_interrupted(id);
             }
         }
-        self.ready.iter_mut().for_each(|queue| queue.retain(|id| self.lanes.contains_key(id)));
-        while self.interrupted.len() > 2 * WINDOW.events {
-            self.interrupted.pop_first();
-        }
-    }
-
-    pub(crate) fn window(&self, partition: &TopicPartition) -> Option<&Window> {
-        self.windows.get(partition)
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.open.events >= WINDOW.events
-            || self.open.bytes >= WINDOW.bytes
-            || self.unstored_offsets >= MAX_UNSTORED_OFFSETS
-    }
-
-    pub(crate) fn keys(&self) -> usize {
-        self.lanes.len()
+        self.slots.forget_removed(&self.lanes);
     }
 
     /// Adds a record from Kafka. Its offset must not be below the window's `next_offset`.
     pub(crate) fn receive(&mut self, partition: &Partition, event: Event) {
-        let Some(window) = self.windows.get_mut(partition) else { return };
-        window.add(event.record.offset, event.id);
-        self.unstored_offsets += 1;
-        self.open.events += 1;
-        self.open.bytes += event.record.bytes();
-
-        let key = (partition.partition, event.key_hash);
-        if let Some(lane) = self.kafka_lanes.get(&key).and_then(|id| self.lanes.get_mut(id)) {
-            lane.run.events.push_back(event.into());
-            return;
-        }
-        let events = [event.into()].into();
-        self.load(Run {
-            partition: partition.clone(),
-            priority: Priority::Ordinary,
-            history: History::default(),
-            events,
-        });
-        self.kafka_lanes.insert(key, self.last_lane);
+        self.pending.checks.extend(self.lanes.receive(partition, event));
     }
 
     /// Passes offsets that have no record, such as those of transaction markers.
     pub(crate) fn skip_to(&mut self, partition: &Partition, offset: i64) {
-        if let Some(window) = self.windows.get_mut(partition) {
-            window.next_offset = window.next_offset.max(offset);
-        }
+        self.lanes.skip_to(partition, offset);
     }
 
     pub(crate) fn load(&mut self, run: Run) {
-        if self.windows.contains_key(&run.partition) {
-            self.last_lane += 1;
-            self.lanes.insert(self.last_lane, Lane { run, answered: None, split_size: None });
-            self.unchecked.push_back(self.last_lane);
-        }
-    }
-
-    fn loaded_runs(&self) -> impl Iterator<Item = &Run> {
-        self.lanes.values().map(|lane| &lane.run).filter(|run| run.events[0].row.is_some())
-    }
-
-    pub(crate) fn loaded_rows(&self) -> Vec<i64> {
-        self.loaded_runs().flat_map(|run| &run.events).filter_map(|event| Some(event.row?.id)).collect()
-    }
-
-    /// How much more can be loaded with `priority`.
-    pub(crate) fn room(&self, priority: Priority) -> Size {
-        let loaded = self.loaded_runs().filter(|run| run.priority == priority).flat_map(|run| &run.events);
-        loaded.fold(LOADED, |room, event| Size {
-            events: room.events.saturating_sub(1),
-            bytes: room.bytes.saturating_sub(event.record.bytes()),
-        })
+        self.pending.checks.extend(self.lanes.insert(run));
     }
 
     /// Ends the delays that are over. Returns the end of the next one.
     pub(crate) fn advance_time(&mut self, now: Instant) -> Option<Instant> {
         self.handler.expire(now);
-        while let Some(&(until, id)) = self.delayed.first() {
+        while let Some(&(until, id)) = self.pending.delayed_checks.first() {
             if until > now {
                 return Some(until);
             }
-            self.delayed.pop_first();
-            self.unchecked.push_back(id);
+            self.pending.delayed_checks.pop_first();
+            self.pending.checks.push_back(id);
         }
         None
     }
 
+    /// Call this before each wait, once the requests are taken.
+    pub(crate) fn watch_starvation(&mut self, now: Instant) {
+        let is_blocked = self.lanes.is_full() && self.slots.has_idle() && !self.handler.is_down();
+        self.starvation.observe(is_blocked, now);
+    }
+
     pub(crate) fn has_checks(&self) -> bool {
-        !self.unchecked.is_empty()
+        !self.pending.checks.is_empty()
     }
 
     /// The caller must pass all results to [`Self::checked`] at once, and in this order.
     pub(crate) fn take_checks(&mut self) -> Vec<Ticket> {
-        let ids = Vec::from_iter(self.unchecked.drain(..self.unchecked.len().min(MAX_CHECKS)));
+        let count = self.pending.checks.len().min(MAX_CHECKS);
+        let ids = Vec::from_iter(self.pending.checks.drain(..count));
         ids.into_iter().flat_map(|id| [self.ticket(id), self.successor_ticket(id)]).flatten().collect()
     }
 
     pub(crate) fn checked(&mut self, ticket: Ticket, standing: Standing, now: Instant) {
         let Ticket { lane: id, event, is_successor } = ticket;
-        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let Some(lane) = self.lanes.get_mut(id) else { return };
         if is_successor {
-            if !Arc::ptr_eq(&lane.run.events[0], &event) || self.unchecked.back() != Some(&id) {
+            if !Arc::ptr_eq(lane.first(), &event) || self.pending.checks.back() != Some(&id) {
                 return;
             }
-            self.unchecked.pop_back();
+            self.pending.checks.pop_back();
         }
 
-        lane.run.history.may_commit |= event.id.is_some_and(|id| self.interrupted.remove(&id));
-        if let Some(failed) = event.id.and_then(|id| self.unsaved.remove(&id))
+        lane.run.history.may_commit |= event.id.is_some_and(|id| self.carryover.take_interrupted(id));
+        if let Some(failed) = event.id.and_then(|id| self.carryover.take_unsaved(id))
             && standing == Standing::Open
         {
             lane.run.history = failed.history;
-            self.unstored.insert(id, failed.schedule);
+            self.pending.to_store.insert(id, failed.schedule);
             return;
         }
 
         match (standing, lane.answered.take()) {
             (Standing::Applied, answered) => self.finish_first(id, answered.is_some()),
             (Standing::Held, _) => self.follow(id, Verdict::Store(Schedule::AfterPredecessors), now),
-            (Standing::Open, None) => self.ready[lane.run.priority as usize].push_back(id),
-            (Standing::Open, Some(answered)) => {
-                let waited = now - answered.at;
-                let is_success = answered.answer.outcome == Outcome::Success;
-                if is_success && waited < PROOF_WAIT {
-                    lane.answered = Some(answered);
-                    self.delayed.insert((now + waited.min(PROOF_WAIT - waited), id));
-                    return;
-                }
+            (Standing::Open, None) => self.post_or_store(id),
+            (Standing::Open, Some(answered)) => self.judge(id, answered, now),
+        }
+    }
 
-                if answered.events > 1 {
-                    return self.retry_without_blame(id, &answered);
-                }
+    /// A starving lane is stored between two requests, and whole. The database would release a stored tail at once,
+    /// because it does not know the events in memory.
+    fn post_or_store(&mut self, id: LaneId) {
+        let Some(lane) = self.lanes.get(id) else { return };
+        if self.starvation.is_severe() && lane.run.history.attempts == 0 && self.lanes.is_longest(id) {
+            self.starvation.record_stored_lane();
+            self.pending.to_store.insert(id, Schedule::AfterPredecessors);
+        } else {
+            self.slots.enqueue(id, lane);
+        }
+    }
 
-                let verdict = lane.run.history.record(
-                    Arc::unwrap_or_clone(answered.answer),
-                    answered.is_probe,
-                    &self.policy,
-                );
-                self.follow(id, verdict, now);
-            }
+    /// Continues a lane whose first event has an answer, but is not in the inbox.
+    fn judge(&mut self, id: LaneId, answered: Answered, now: Instant) {
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        let waited = now - answered.at;
+        if answered.answer.outcome == Outcome::Success && waited < PROOF_WAIT {
+            lane.answered = Some(answered);
+            self.follow(id, Verdict::RetryAfter(waited.min(PROOF_WAIT - waited)), now);
+        } else if answered.events > 1 {
+            self.retry_without_blame(id, &answered);
+        } else {
+            let answer = Arc::unwrap_or_clone(answered.answer);
+            let verdict = lane.run.history.record(answer, answered.is_probe, &self.policy);
+            self.follow(id, verdict, now);
         }
     }
 
     /// Continues a lane whose first event was in a failed batch.
     fn retry_without_blame(&mut self, id: LaneId, batch: &Answered) {
-        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let Some(lane) = self.lanes.get_mut(id) else { return };
+        let outcome = batch.answer.outcome;
         // The batch may still lock its ids, so their retries could block all ordinary slots.
-        if matches!(batch.answer.outcome, Outcome::TimedOut | Outcome::Success) {
-            lane.run.history.is_unproved |= batch.answer.outcome == Outcome::Success;
-            self.unstored.insert(id, Schedule::After { delay: Duration::ZERO, priority: Priority::TimedOut });
+        if matches!(outcome, Outcome::TimedOut | Outcome::Success) {
+            lane.run.history.is_unproved |= outcome == Outcome::Success;
+            let schedule = Schedule::After { delay: Duration::ZERO, priority: Priority::TimedOut };
+            self.pending.to_store.insert(id, schedule);
             return;
         }
 
-        // No batch is posted during an outage. A second refusal therefore suggests that one event is the cause.
-        let is_outage = batch.answer.outcome.failure() == Failure::Unavailable && lane.split_size.is_none();
-        lane.split_size = Some(if is_outage { batch.events } else { batch.events.div_ceil(2) });
-        self.ready[lane.run.priority as usize].push_back(id);
+        lane.split_size = Some(match outcome.failure() {
+            // No batch is posted during an outage. A second refusal therefore suggests that one event is the cause.
+            Some(Failure::Unavailable) if lane.split_size.is_none() => batch.events,
+            // Each half would fail slowly again, and two events are enough for a deadlock.
+            _ if batch.answer.is_slow_failure() => 1,
+            _ => batch.events.div_ceil(2),
+        });
+        self.slots.enqueue(id, lane);
     }
 
     fn follow(&mut self, id: LaneId, verdict: Verdict, now: Instant) {
         match verdict {
-            Verdict::RetryAfter(delay) => self.delayed.extend([(now + delay, id)]),
-            Verdict::Store(schedule) => self.unstored.extend([(id, schedule)]),
-            Verdict::DeadLetter => self.dead.push(id),
+            Verdict::RetryAfter(delay) => self.pending.delayed_checks.extend([(now + delay, id)]),
+            Verdict::Store(schedule) => self.pending.to_store.extend([(id, schedule)]),
+            Verdict::DeadLetter => self.pending.dead_letters.push(id),
         }
     }
 
-    pub(crate) fn has_free_slot(&self) -> bool {
-        self.requests < self.policy.concurrency
+    fn finish_first(&mut self, id: LaneId, is_answered: bool) {
+        let Some(lane) = self.lanes.get(id) else { return };
+        match lane.run.history.attempts > 0 || is_answered {
+            true => self.tally.applied += 1,
+            false => self.tally.duplicates += 1,
+        }
+        self.starvation.record_applied();
+
+        let waiting_event = lane.first().row.map(|_| lane.first().clone());
+        if self.lanes.advance(id) {
+            self.pending.checks.push_back(id);
+        } else {
+            self.pending.has_finished_run |= waiting_event.is_some();
+        }
+        self.pending.to_delete.extend(waiting_event);
     }
 
     /// `add` gets each event in turn, and returns false if the request has no room for it. It must accept the first.
@@ -410,77 +264,35 @@ impl Delivery {
         now: Instant,
         mut add: impl FnMut(&Event) -> bool,
     ) -> Option<Request> {
-        use Priority::{Ordinary, Requested, Retry, TimedOut};
-        if !self.has_free_slot() || !self.handler.allows_request(now) {
+        if !self.slots.has_free() || !self.handler.allows_request(now) {
             return None;
         }
 
         let is_probe = self.handler.is_down();
-        let order: &[Priority] = match self.retries_in_flight < (self.policy.concurrency / 4).max(1) {
-            false => &[Ordinary],
-            // An event that has failed before is a poor probe. It must not keep taking the only slot either.
-            true if is_probe || self.policy.concurrency == 1 => &[Requested, Ordinary, Retry, TimedOut],
-            true => &[Requested, Retry, TimedOut, Ordinary],
-        };
-        let request = order.iter().find_map(|&priority| self.take_ready(priority, now, &mut add))?;
+        let max_batch = if is_probe { 1 } else { self.batch_size.next_limit(now) };
+        let request = self.slots.take(&self.lanes, max_batch, is_probe, &mut add)?;
 
         self.batch_size.start_request(request.tickets.len());
-        self.requests += 1;
-        self.retries_in_flight += usize::from(request.is_retry);
         self.handler.start_request(now);
         Some(request)
     }
 
-    /// Takes consecutive lanes with the same limit, so that the rest of a failed batch is not mixed with new events.
-    fn take_ready(
-        &mut self,
-        priority: Priority,
-        now: Instant,
-        add: &mut impl FnMut(&Event) -> bool,
-    ) -> Option<Request> {
-        let queue = &mut self.ready[priority as usize];
-        let index =
-            queue.iter().position(|id| !self.busy_keys.contains(&self.lanes[id].run.events[0].key_hash))?;
-        let limit = self.lanes[&queue[index]].batch_limit();
-        let is_probe = self.handler.is_down();
-        let size = if is_probe { 1 } else { self.batch_size.limit(now).min(limit.unwrap_or(usize::MAX)) };
-
-        let mut tickets = Vec::new();
-        while let Some(&id) = queue.get(index).filter(|_| tickets.len() < size) {
-            let lane = &self.lanes[&id];
-            let event = &lane.run.events[0];
-            if lane.batch_limit() != limit || self.busy_keys.contains(&event.key_hash) || !add(event) {
-                break;
-            }
-            queue.remove(index);
-            self.busy_keys.insert(event.key_hash);
-            tickets.push(Ticket { lane: id, event: event.clone(), is_successor: false });
-        }
-        Some(Request {
-            tickets,
-            is_split: limit.is_some(),
-            is_retry: priority != Priority::Ordinary,
-            is_probe,
-        })
-    }
-
     pub(crate) fn answered(&mut self, request: Request, answer: Answer, now: Instant) {
-        let Request { tickets, is_split, is_retry, is_probe } = request;
+        self.slots.release(&request);
+        let Request { tickets, slot, is_split, is_probe } = request;
         let events = tickets.len();
         let outcome = answer.outcome;
-        self.requests -= 1;
-        self.retries_in_flight -= usize::from(is_retry);
         self.batch_size.record(&answer, events, is_split, now);
 
         let answer = Arc::new(answer);
-        let is_blameless = events > 1 && matches!(outcome.failure(), Failure::Rejected | Failure::Failing);
+        let is_blameless =
+            events > 1 && matches!(outcome.failure(), Some(Failure::Rejected | Failure::Failing));
         for Ticket { lane: id, event, .. } in tickets {
-            self.busy_keys.remove(&event.key_hash);
             if !is_blameless {
-                self.handler.record(outcome, event.key_hash, is_retry, now);
+                self.handler.record(outcome, event.key_hash, slot != Slot::Ordinary, now);
             }
 
-            let Some(lane) = self.lanes.get_mut(&id) else { continue };
+            let Some(lane) = self.lanes.get_mut(id) else { continue };
             lane.run.history.may_commit |= outcome.may_commit();
             lane.answered = (outcome != Outcome::Unreachable).then(|| Answered {
                 answer: answer.clone(),
@@ -488,21 +300,24 @@ impl Delivery {
                 at: now,
                 is_probe,
             });
-            self.unchecked.push_back(id);
+            self.pending.checks.push_back(id);
         }
     }
 
     pub(crate) fn take_dead_letters(&mut self) -> Vec<DeadLetter> {
-        let ids = take(&mut self.dead);
-        let letter = |id| {
-            Some(DeadLetter { ticket: self.ticket(id)?, reason: self.lanes[&id].run.history.error.clone() })
+        let ids = take(&mut self.pending.dead_letters);
+        let dead_letter = |id| {
+            let reason = self.lanes.get(id)?.run.history.error.clone();
+            Some(DeadLetter { ticket: self.ticket(id)?, reason })
         };
-        ids.into_iter().filter_map(letter).collect()
+        ids.into_iter().filter_map(dead_letter).collect()
     }
 
     /// An event is parked only with an acknowledged dead letter. Without one, it is posted again later.
     pub(crate) fn dead_lettered(&mut self, ticket: &Ticket, ack: Option<Ack>) {
-        let Some(Lane { run: Run { history, .. }, .. }) = self.lanes.get_mut(&ticket.lane) else { return };
+        let Some(lane) = self.lanes.get_mut(ticket.lane) else { return };
+        let history = &mut lane.run.history;
+
         let mut schedule = Schedule::Parked { dead_letter: ack };
         if ack.is_none() {
             history.failure = Some(Failure::DeadLetter);
@@ -511,105 +326,62 @@ impl Delivery {
                 priority: Priority::Retry,
             };
         }
-        self.unstored.insert(ticket.lane, schedule);
+        self.pending.to_store.insert(ticket.lane, schedule);
     }
 
     /// Whether events are waiting for the next transaction.
     pub(crate) fn has_urgent_changes(&self) -> bool {
-        self.has_finished_run || self.is_full() && !self.unstored.is_empty()
+        self.pending.has_finished_run || self.lanes.is_full() && !self.pending.to_store.is_empty()
     }
 
     /// From this call on, the changes count as committed.
     pub(crate) fn take_changes(&mut self) -> Changes {
-        let mut changes = Changes { applied: take(&mut self.applied_rows), ..Changes::default() };
-        self.has_finished_run = false;
-        self.saving.clear();
+        let mut changes = Changes { applied: take(&mut self.pending.to_delete), ..Changes::default() };
+        self.pending.has_finished_run = false;
+        self.carryover.start_save();
 
-        for (id, mut schedule) in take(&mut self.unstored) {
-            let Some(Run { mut history, mut events, .. }) = self.remove_lane(id) else { continue };
-            if events[0].row.is_some() {
-                events.truncate(1);
-            }
-            if let Some(id) = events[0].id.filter(|_| history.failure.is_some()) {
-                self.saving.insert(id, Failed { history: history.clone(), schedule });
-            }
-            for event in events {
-                let is_parked = matches!(schedule, Schedule::Parked { .. });
-                let holds_key = !is_parked || self.policy.dead_letters_hold_keys || history.may_commit;
-                self.tally.held += u64::from(
-                    event.row.is_none()
-                        && history.failure.is_none()
-                        && schedule == Schedule::AfterPredecessors,
-                );
-                changes.waiting.push(Waiting { event, history: take(&mut history), schedule, holds_key });
-                schedule = Schedule::AfterPredecessors;
+        for (id, schedule) in take(&mut self.pending.to_store) {
+            if let Some(run) = self.lanes.remove(id) {
+                self.store(run, schedule, &mut changes.waiting);
             }
         }
-
-        for (partition, window) in &mut self.windows {
-            changes.offsets.insert(partition.clone(), window.advance(&mut changes.passed));
-        }
-        self.unstored_offsets = self.windows.values().map(Window::len).sum();
+        self.lanes.advance_offsets(&mut changes);
         changes
+    }
+
+    /// `schedule` is that of the first event.
+    fn store(&mut self, run: Run, mut schedule: Schedule, waiting: &mut Vec<Waiting>) {
+        let Run { mut history, mut events, .. } = run;
+        if events[0].row.is_some() {
+            events.truncate(1);
+        }
+        if let Some(id) = events[0].id.filter(|_| history.failure.is_some()) {
+            self.carryover.add_to_save(id, Failed { history: history.clone(), schedule });
+        }
+
+        for event in events {
+            let is_parked = matches!(schedule, Schedule::Parked { .. });
+            let holds_key = !is_parked || self.policy.dead_letters_hold_keys || history.may_commit;
+            let is_queued = history.failure.is_none() && schedule == Schedule::AfterPredecessors;
+            self.tally.held += u64::from(is_queued && event.row.is_none());
+
+            waiting.push(Waiting { event, history: take(&mut history), schedule, holds_key });
+            schedule = Schedule::AfterPredecessors;
+        }
     }
 
     /// The caller must also revoke all partitions.
     pub(crate) fn changes_failed(&mut self) {
-        self.unsaved.append(&mut self.saving);
-        while self.unsaved.len() > 2 * WINDOW.events {
-            self.unsaved.pop_first();
-        }
+        self.carryover.fail_save();
     }
 
     fn ticket(&self, id: LaneId) -> Option<Ticket> {
-        Some(Ticket { lane: id, event: self.lanes.get(&id)?.run.events[0].clone(), is_successor: false })
+        Some(Ticket { lane: id, event: self.lanes.get(id)?.first().clone(), is_successor: false })
     }
 
     fn successor_ticket(&self, id: LaneId) -> Option<Ticket> {
-        let lane = self.lanes.get(&id)?;
+        let lane = self.lanes.get(id)?;
         lane.answered.as_ref().filter(|answered| answered.answer.outcome == Outcome::Success)?;
         Some(Ticket { lane: id, event: lane.run.events.get(1)?.clone(), is_successor: true })
-    }
-
-    fn finish_first(&mut self, id: LaneId, is_answered: bool) {
-        let Some(Lane { run, split_size, .. }) = self.lanes.get_mut(&id) else { return };
-        *split_size = None;
-        let event = run.events[0].clone();
-        match take(&mut run.history).attempts > 0 || is_answered {
-            true => self.tally.applied += 1,
-            false => self.tally.duplicates += 1,
-        }
-
-        if run.events.len() == 1 {
-            self.has_finished_run |= event.row.is_some();
-            self.remove_lane(id);
-        } else {
-            run.events.pop_front();
-            let partition = run.partition.clone();
-            self.close(&partition, &event);
-            self.unchecked.push_back(id);
-        }
-        self.applied_rows.extend(event.row.map(|_| event));
-    }
-
-    fn remove_lane(&mut self, id: LaneId) -> Option<Run> {
-        let run = self.lanes.remove(&id)?.run;
-        if run.events[0].row.is_none() {
-            self.kafka_lanes.remove(&(run.partition.partition, run.events[0].key_hash));
-        }
-        run.events.iter().for_each(|event| self.close(&run.partition, event));
-        Some(run)
-    }
-
-    /// Lets the offset pass `event`, if it came from Kafka.
-    fn close(&mut self, partition: &Partition, event: &Event) {
-        if event.row.is_some() {
-            return;
-        }
-        self.open.events -= 1;
-        self.open.bytes -= event.record.bytes();
-        if let Some(window) = self.windows.get_mut(partition) {
-            window.finish(event.record.offset);
-        }
     }
 }

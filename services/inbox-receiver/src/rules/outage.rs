@@ -33,12 +33,14 @@ impl HandlerState {
     /// The retries of stored events start no outage, or a few bad events would keep slowing all others.
     pub(super) fn record(&mut self, outcome: Outcome, key: KeyHash, is_retry: bool, now: Instant) {
         match outcome.failure() {
-            Failure::NoProof => *self = Self::default(),
-            Failure::Unavailable => self.record_refusal(outcome, key, is_retry, now),
-            Failure::Rejected => {
+            None => *self = Self::default(),
+            Some(Failure::Unavailable) => self.record_refusal(outcome, key, is_retry, now),
+            Some(Failure::Rejected) => {
                 *self = Self { rejections: self.rejections + 1, failures: self.failures, ..Self::default() }
             }
-            _ => *self = Self { rejections: self.rejections, failures: self.failures + 1, ..Self::default() },
+            Some(_) => {
+                *self = Self { rejections: self.rejections, failures: self.failures + 1, ..Self::default() }
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 const QUICK_ATTEMPTS: i32 = 3;
 const QUICK_DELAY: Duration = Duration::from_millis(100);
 /// A slower failure gets no quick retry, because quick retries can use all slots.
-pub(super) const QUICK_LIMIT: Duration = Duration::from_secs(1);
+const QUICK_LIMIT: Duration = Duration::from_secs(1);
 const MIN_DELAY: Duration = Duration::from_secs(1);
 /// The delay of a failed probe does not grow, so that its key follows soon after the outage.
 const PROBE_DELAY: Duration = Duration::from_secs(5);
@@ -20,6 +20,17 @@ pub(crate) struct Answer {
     /// The status and the start of the body, or the client's error.
     pub(crate) text: String,
     pub(crate) took: Duration,
+}
+
+impl Answer {
+    /// A deadlock is such a failure, because Postgres takes a second to detect it.
+    pub(super) fn is_slow_failure(&self) -> bool {
+        match self.outcome {
+            Outcome::TimedOut => true,
+            Outcome::Failed | Outcome::Disconnected => self.took >= QUICK_LIMIT,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,14 +58,14 @@ impl Outcome {
         matches!(self, Self::Success | Self::BadGateway | Self::Disconnected | Self::TimedOut)
     }
 
-    /// The kind of failure, if the event is not in the inbox after this outcome.
-    pub(crate) fn failure(self) -> Failure {
-        match self {
-            Self::Success => Failure::NoProof,
+    /// Returns `None` for a success. Only a check can show that a success lacks proof.
+    pub(crate) fn failure(self) -> Option<Failure> {
+        Some(match self {
+            Self::Success => return None,
             Self::Rejected | Self::TooLarge => Failure::Rejected,
             Self::Unreachable | Self::Overloaded { .. } | Self::BadGateway => Failure::Unavailable,
             Self::Disconnected | Self::TimedOut | Self::Failed => Failure::Failing,
-        }
+        })
     }
 }
 
@@ -80,17 +91,13 @@ impl Failure {
     }
 }
 
-/// The values of the column `priority`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The values of the column `priority`, from the highest priority to the lowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
     Requested = 0,
     Ordinary = 1,
     Retry = 2,
     TimedOut = 3,
-}
-
-impl Priority {
-    pub(crate) const ALL: [Self; 4] = [Self::Requested, Self::Ordinary, Self::Retry, Self::TimedOut];
 }
 
 /// The results of an event's requests so far.
@@ -139,7 +146,7 @@ impl History {
     pub(super) fn record(&mut self, answer: Answer, is_probe: bool, policy: &Policy) -> Verdict {
         let Answer { outcome, text, took } = answer;
         self.attempts = self.attempts.saturating_add(1);
-        self.failure = Some(outcome.failure());
+        self.failure = Some(outcome.failure().unwrap_or(Failure::NoProof));
         self.error = text;
 
         // A broken connection may be an idle one that the server has closed, but the event may also crash the handler.

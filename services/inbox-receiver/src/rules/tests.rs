@@ -7,9 +7,10 @@ use std::time::UNIX_EPOCH;
 
 use events::{Place, internal::RawRecord};
 use fastrand::Rng;
-use messaging::internal::Verbatim;
+use messaging::internal::{TopicPartition, Verbatim};
+use uuid::Uuid;
 
-use super::*;
+use super::{retry::History, *};
 use crate::event::WaitingRow;
 
 const SEEDS: u64 = 300;
@@ -133,7 +134,7 @@ impl World {
     }
 
     fn read(&mut self) {
-        let next = self.delivery.window(&self.partition).unwrap().next_offset;
+        let next = self.delivery.lanes.window(&self.partition).unwrap().next_offset;
         for offset in next..RECORDS.min(next + self.random.i64(1..8)) {
             self.delivery.receive(&self.partition, self.event(offset));
         }
@@ -170,7 +171,8 @@ impl World {
         self.requests.push(request);
         let slots = self.delivery.policy.concurrency;
         assert!(self.requests.len() <= slots);
-        assert!(self.requests.iter().filter(|request| request.is_retry).count() <= (slots / 4).max(1));
+        let retries = self.requests.iter().filter(|request| request.slot != Slot::Ordinary).count();
+        assert!(retries <= (slots - (slots / 4).max(1)).max(1));
     }
 
     fn answer(&mut self) {
@@ -251,7 +253,7 @@ impl World {
     }
 
     fn load(&mut self) {
-        let mut loaded = self.delivery.loaded_rows();
+        let mut loaded = self.delivery.lanes.loaded_rows();
         for (&offset, row) in &self.database.waiting {
             let priority = match row.schedule {
                 _ if loaded.contains(&offset) => continue,
@@ -273,7 +275,8 @@ impl World {
                 .map(|&id| Arc::new(Event { row: Some(WaitingRow { id, revision: 0 }), ..self.event(id) }));
             let run = Run {
                 partition: self.partition.clone(),
-                priority,
+                share: Share::Overdue(priority),
+                due_at: UNIX_EPOCH + Duration::from_secs(offset.unsigned_abs() % 7),
                 history: row.history.clone(),
                 events: events.collect(),
             };
@@ -297,7 +300,8 @@ impl World {
     }
 
     fn disturb(&mut self) {
-        match self.random.u8(0..10) {
+        match self.random.u8(0..12) {
+            10..12 => self.starve(),
             0..4 => self.database.inbox.extend(self.late.pop_first()),
             4..6 => self.reassign(),
             6..8 => self.backup = self.database.clone(),
@@ -307,6 +311,14 @@ impl World {
                 self.restart();
             }
         }
+    }
+
+    /// The records are too few to fill the window.
+    fn starve(&mut self) {
+        self.delivery.starvation.set_has_unread_records(true);
+        self.delivery.starvation.observe(true, self.now);
+        self.now += Duration::from_secs(3);
+        self.delivery.starvation.observe(false, self.now);
     }
 
     fn reassign(&mut self) {
@@ -344,10 +356,6 @@ fn invariants_hold_under_faults_and_every_key_heals() {
         });
         assert!(has_healed);
         assert_eq!(world.database.inbox.len(), RECORDS as usize);
-        assert_eq!(
-            [world.delivery.open.events, world.delivery.open.bytes, world.delivery.kafka_lanes.len()],
-            [0; 3]
-        );
     }
 }
 

@@ -20,14 +20,14 @@ use uuid::Uuid;
 use crate::{
     event::Partition,
     rules::{
-        Changes, Run, Size, Standing, Ticket,
+        Changes, Run, Share, Size, Standing, Ticket,
         position::{self, Gap, Start, StoredOffset},
-        retry::Priority,
     },
     settings::Settings,
 };
 use connection::Connection;
 pub(crate) use connection::{Error, expand};
+pub(crate) use usage::Limited;
 use usage::Usage;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ pub(crate) struct Save {
     pub(crate) changes: Changes,
     pub(crate) partitions: Vec<ActivePartition>,
     pub(crate) loaded_rows: Vec<i64>,
-    pub(crate) room: [Size; Priority::ALL.len()],
+    pub(crate) room: [Size; Share::ALL.len()],
 }
 
 pub(crate) struct ActivePartition {
@@ -88,7 +88,7 @@ pub(crate) struct ActivePartition {
 pub(crate) struct Saved {
     pub(crate) offsets: BTreeMap<Partition, Range<i64>>,
     pub(crate) due: Vec<Run>,
-    pub(crate) full: Vec<Partition>,
+    pub(crate) limited: Limited,
     pub(crate) is_paused: bool,
 }
 
@@ -201,7 +201,7 @@ impl Store {
         }))
     }
 
-    async fn save(&mut self, save: Save) -> Result<Saved, Error> {
+    async fn save(&mut self, mut save: Save) -> Result<Saved, Error> {
         let Changes { waiting, applied, .. } = &save.changes;
         self.connection.begin().await?;
         let written = waiting::write_all(self.connection.session(), waiting).await?;
@@ -217,13 +217,19 @@ impl Store {
         let state = self.advance(&save).await?;
         self.connection.commit().await?;
 
-        let mut due = Vec::new();
-        for priority in state.try_get::<_, Vec<i32>>("due_priorities")? {
-            let priority = Priority::ALL[priority as usize];
-            due.extend(waiting::load(session, &save, priority, &self.settings.id_header).await?);
+        let due_priorities: Vec<i32> = state.try_get("due_priorities")?;
+        let mut due: Vec<Run> = Vec::new();
+        for (share, room) in Share::ALL.into_iter().zip(save.room) {
+            if due_priorities.contains(&(share.priority() as i32)) {
+                let runs = waiting::load(session, &save, share, room, &self.settings.id_header).await?;
+                let events = runs.iter().flat_map(|run| &run.events);
+                save.loaded_rows.extend(events.filter_map(|event| Some(event.row?.id)));
+                due.extend(runs);
+            }
         }
-        let full = self.usage.update(session, &save, &self.settings.waiting).await?;
-        Ok(Saved { offsets: save.changes.offsets, due, full, is_paused: state.try_get("is_paused")? })
+
+        let limited = self.usage.update(session, &save, &self.settings.waiting).await?;
+        Ok(Saved { offsets: save.changes.offsets, due, limited, is_paused: state.try_get("is_paused")? })
     }
 
     /// Checks the ids again, because a restore can come between their check and this transaction.

@@ -5,12 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::Session;
+use inbox::internal::{Backlog, Session, backlogs};
 use messaging::internal::TopicPartition;
 use tokio_postgres::Error;
 
 use super::Save;
-use crate::{event::Partition, settings::Limits};
+use crate::{event::Partition, rules::WINDOW, settings::Limits};
 
 /// A handler that never calls `inbox_accept` applies each event twice, so it must not run through the topic.
 const MAX_UNPROVED: u64 = 100;
@@ -20,6 +20,14 @@ const COUNT: &str = "
     select topic, partition, count(*) as rows, sum(bytes) as bytes,
            count(*) filter (where coalesce(failure = 'no_proof', is_unproved)) as unproved
       from inbox_waiting where consumer = $1 group by topic, partition";
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct Limited {
+    /// The partitions that must not be read.
+    pub(crate) paused: Vec<Partition>,
+    /// How many of them need an operator. The others only have a backlog, which drains by itself.
+    pub(crate) full: usize,
+}
 
 /// Upper bounds. The rows are counted only once a bound reaches its limit.
 #[derive(Default)]
@@ -31,44 +39,78 @@ pub(super) struct Usage {
 
 #[derive(Default)]
 struct Used {
-    rows: u64,
-    bytes: u64,
+    rows: Amount,
+    bytes: Amount,
     unproved: u64,
 }
 
+#[derive(Default)]
+struct Amount {
+    total: u64,
+    backlog: u64,
+}
+
+impl Amount {
+    fn add(&mut self, amount: u64, may_be_backlog: bool) {
+        self.total += amount;
+        self.backlog += if may_be_backlog { amount } else { 0 };
+    }
+
+    /// A backlog gets half of the limit, so that the events of failing keys still fit. Two more windows can be stored
+    /// before reading pauses: the one that passes the threshold, and the one that is read meanwhile.
+    fn has_full_backlog(&self, limit: u64, window: usize) -> bool {
+        let threshold = (limit / 2).saturating_sub(2 * window as u64);
+        self.backlog >= threshold.max(limit.div_ceil(4))
+    }
+
+    fn is_full(&self, limit: u64) -> bool {
+        self.total >= limit && self.total.saturating_sub(self.backlog) >= limit.div_ceil(2)
+    }
+}
+
 impl Usage {
-    /// Adds the committed changes of `save`, and returns the full ones among its partitions.
+    /// Adds the committed changes of `save`, and returns the limited ones among its partitions.
     pub(super) async fn update(
         &mut self,
         session: Session<'_>,
         save: &Save,
         limits: &Limits,
-    ) -> Result<Vec<Partition>, Error> {
-        let was_full = self.full(save, limits);
+    ) -> Result<Limited, Error> {
+        let before = self.limited(save, limits);
         for waiting in &save.changes.waiting {
             let record = &waiting.event.record;
             let name = TopicPartition { topic: record.topic.clone(), partition: record.partition };
+            let may_be_backlog = waiting.history.failure.is_none();
+
             let used = self.partitions.entry(name).or_default();
-            used.rows += 1;
-            used.bytes += record.bytes() as u64;
+            used.rows.add(1, may_be_backlog);
+            used.bytes.add(record.bytes() as u64, may_be_backlog);
             used.unproved += u64::from(waiting.history.lacks_proof());
         }
 
-        let is_due = self.next_count.is_none_or(|at| !was_full.is_empty() && at < Instant::now());
-        if is_due || self.full(save, limits) != was_full {
+        let is_due = self.next_count.is_none_or(|at| !before.paused.is_empty() && at < Instant::now());
+        if is_due || self.limited(save, limits) != before {
             self.count(session).await?;
         }
-        Ok(self.full(save, limits))
+        Ok(self.limited(save, limits))
     }
 
-    fn full(&self, save: &Save, limits: &Limits) -> Vec<Partition> {
-        let is_full = |used: &Used| {
-            used.rows >= limits.max_rows.get()
-                || used.bytes >= limits.max_bytes.get()
-                || used.unproved >= MAX_UNPROVED
-        };
-        let names = save.partitions.iter().map(|partition| &partition.name);
-        names.filter(|name| self.partitions.get(name).is_some_and(is_full)).cloned().collect()
+    fn limited(&self, save: &Save, limits: &Limits) -> Limited {
+        let max_rows = limits.max_rows.get();
+        let max_bytes = limits.max_bytes.get();
+
+        let mut limited = Limited { paused: Vec::new(), full: 0 };
+        for partition in &save.partitions {
+            let Some(Used { rows, bytes, unproved }) = self.partitions.get(&partition.name) else { continue };
+            let is_full = rows.is_full(max_rows) || bytes.is_full(max_bytes) || *unproved >= MAX_UNPROVED;
+            let has_full_backlog = rows.has_full_backlog(max_rows, WINDOW.events)
+                || bytes.has_full_backlog(max_bytes, WINDOW.bytes);
+            if is_full || has_full_backlog {
+                limited.paused.push(partition.name.clone());
+                limited.full += usize::from(is_full);
+            }
+        }
+        limited
     }
 
     async fn count(&mut self, session: Session<'_>) -> Result<(), Error> {
@@ -77,10 +119,16 @@ impl Usage {
         for row in session.query(COUNT, &[]).await? {
             let number = |name| row.try_get(name).map(i64::unsigned_abs);
             let name = TopicPartition { topic: row.try_get("topic")?, partition: row.try_get("partition")? };
-            self.partitions.insert(
-                name,
-                Used { rows: number("rows")?, bytes: number("bytes")?, unproved: number("unproved")? },
-            );
+
+            let used = self.partitions.entry(name).or_default();
+            used.rows.total = number("rows")?;
+            used.bytes.total = number("bytes")?;
+            used.unproved = number("unproved")?;
+        }
+        for Backlog { topic, partition, events, bytes } in backlogs(session).await?.partitions {
+            let used = self.partitions.entry(TopicPartition { topic, partition }).or_default();
+            used.rows.backlog = events.unsigned_abs();
+            used.bytes.backlog = bytes.unsigned_abs();
         }
 
         // Deliveries wait for the count, so it may take only a twentieth of the time.

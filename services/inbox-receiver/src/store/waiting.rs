@@ -15,8 +15,8 @@ use super::{Save, column};
 use crate::{
     event::{Event, WaitingRow},
     rules::{
-        Run, Waiting,
-        retry::{Failure, History, Priority, Schedule},
+        Run, Share, Size, Waiting,
+        retry::{Failure, History, Schedule},
     },
 };
 
@@ -105,10 +105,10 @@ async fn record_failure(session: Session<'_>, row: WaitingRow, waiting: &Waiting
 pub(super) async fn load(
     session: Session<'_>,
     save: &Save,
-    priority: Priority,
+    share: Share,
+    room: Size,
     id_header: &'static str,
 ) -> Result<Vec<Run>, Error> {
-    let room = save.room[priority as usize];
     if room.events == 0 || room.bytes == 0 {
         return Ok(Vec::new());
     }
@@ -117,13 +117,14 @@ pub(super) async fn load(
         .query(
             include_str!("../../sql/load.sql"),
             &[
-                (&(priority as i16), Type::INT2),
+                (&(share.priority() as i16), Type::INT2),
                 (&save.loaded_rows, Type::INT8_ARRAY),
                 (&(room.events as i64), Type::INT8),
                 (&(room.bytes as i64), Type::INT8),
                 (&column(&save.partitions, |one| &one.name.topic), Type::TEXT_ARRAY),
                 (&column(&save.partitions, |one| one.name.partition), Type::INT4_ARRAY),
                 (&column(&save.partitions, |one| one.topic_size), Type::INT4_ARRAY),
+                (&matches!(share, Share::FirstRetries(_)), Type::BOOL),
             ],
         )
         .await?;
@@ -132,7 +133,8 @@ pub(super) async fn load(
     for row in &rows {
         if row.try_get::<_, i64>("run")? == row.try_get::<_, i64>("id")? {
             let partition = save.partitions[row.try_get::<_, i64>("owner")? as usize - 1].name.clone();
-            runs.push(Run { partition, priority, history: history_of(row)?, events: VecDeque::new() });
+            let due_at = row.try_get("next_attempt_at")?;
+            runs.push(Run { partition, share, due_at, history: history_of(row)?, events: VecDeque::new() });
         }
         if let Some(run) = runs.last_mut() {
             run.events.push_back(Arc::new(event_of(row, id_header)?));
