@@ -169,3 +169,26 @@ def test_connections_have_a_limited_age(app: Application) -> None:
     assert ports.count(ports[0]) > 10
     app.await_applied(len(ports) + 10)
     assert ports[0] not in ports[-5:]
+
+
+@pytest.mark.alone
+def test_slow_receiver_that_is_short_of_cpu_progresses_and_reports_its_lag(app: Application) -> None:
+    """The receiver runs for a fiftieth of the time, as under a container's CPU limit."""
+    app.serve(app.apply)
+    receiver = app.start_receiver()
+    await_text(receiver, "/readyz", "200")
+    receiver.freeze()
+    app.send(*(f"{number % 2000}:{number}" for number in range(20_000)))
+    has_ended = Event()
+
+    def throttle() -> None:
+        while not has_ended.wait(0.196):
+            receiver.thaw()
+            sleep(0.004)
+            receiver.freeze()
+        receiver.thaw()
+
+    Thread(target=throttle, daemon=True).start()
+    app.callback(has_ended.set)
+    app.await_applied(100, seconds=120)
+    assert (metric(receiver, LAG) or 0) > 10_000

@@ -135,6 +135,12 @@ impl<'a> Partitions<'a> {
         self.assigned.values().filter(|assigned| assigned.generation.is_none()).map(|assigned| assigned.since)
     }
 
+    /// Whether each active partition has been in a survey that started at `time` or later.
+    pub(crate) fn are_surveyed_since(&self, time: Instant) -> bool {
+        let mut active = self.assigned.values().filter(|assigned| assigned.generation.is_some());
+        active.all(|assigned| assigned.last_survey.is_some_and(|survey| survey.started_at >= time))
+    }
+
     pub(crate) fn surveyed(&mut self, survey: &Survey, delivery: &mut Delivery) {
         for (name, log) in &survey.logs {
             if let Some(id) = log.topic_id {

@@ -35,8 +35,12 @@ const FRESH_FOR: Duration = Duration::from_millis(300);
 /// While its window is full, a member does not poll. After this time, it pauses its partitions and polls again, so that
 /// it takes part in rebalances. Pausing at once would discard the prefetched records.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
-/// After a freeze of this length, the positions are checked again before anything is posted.
+/// After a freeze of this length, nothing is posted or stored until a survey has shown that the topics are the same.
+/// The events stay in memory, because a process that is short of CPU seems to freeze all the time.
 const FREEZE: Duration = Duration::from_secs(1);
+/// The partitions start again if that survey has not succeeded this long after the freeze began. The group's session
+/// ends then, so they may have another owner.
+const LONG_FREEZE: Duration = Duration::from_secs(10);
 const RECORDS_PER_POLL: usize = 500;
 
 /// Receives until `shutdown`, or until a fatal error of librdkafka.
@@ -67,6 +71,7 @@ struct Receiver<'a> {
     has_survey: bool,
 
     woke_at: Instant,
+    freeze: Option<Freeze>,
     had_room_at: Instant,
     job_ended_at: Instant,
     surveyed_at: Instant,
@@ -75,6 +80,13 @@ struct Receiver<'a> {
     permit: Option<Permit>,
     was_last_job_a_save: bool,
     is_stopping: bool,
+}
+
+/// One or more freezes that no survey has followed yet.
+#[derive(Clone, Copy)]
+struct Freeze {
+    began_at: Instant,
+    ended_at: Instant,
 }
 
 /// What the latest save allows.
@@ -99,6 +111,7 @@ impl<'a> Receiver<'a> {
             has_dead_letters: false,
             has_survey: false,
             woke_at: now,
+            freeze: None,
             had_room_at: now,
             job_ended_at: now,
             surveyed_at: now,
@@ -138,7 +151,8 @@ impl<'a> Receiver<'a> {
                 || self.member.is_denial_check_due();
         }
 
-        if self.permit.is_some() {
+        self.follow_freeze(Instant::now());
+        if self.permit.is_some() && self.freeze.is_none() {
             let save = self.save_job();
             let done = self.clients.run_job(save).await;
             self.finish(done);
@@ -153,10 +167,11 @@ impl<'a> Receiver<'a> {
 
     /// Takes the prefetched records too, so that they share a check.
     fn receive(&mut self, mut next: Option<Verbatim>) -> Result<(), Error> {
+        let deadline = Instant::now() + TICK;
         for count in 1.. {
             let Some(record) = next.take() else { break };
             self.partitions.receive(record, &mut self.delivery, &self.clients.settings.id_header);
-            if count < RECORDS_PER_POLL && !self.delivery.lanes.is_full() {
+            if count < RECORDS_PER_POLL && Instant::now() < deadline && !self.delivery.lanes.is_full() {
                 next = self.member.receive().now_or_never().transpose()?.flatten();
             }
         }
@@ -166,10 +181,7 @@ impl<'a> Receiver<'a> {
     /// Returns the time by which it must be called again.
     fn start_work(&mut self, now: Instant) -> Instant {
         self.partitions.follow_rebalance(&mut self.delivery);
-        if now > std::mem::replace(&mut self.woke_at, now) + FREEZE {
-            tracing::warn!("the process did not run for a second or more; reading its positions again");
-            self.partitions.deactivate_all(&mut self.delivery);
-        }
+        self.follow_freeze(now);
         let delay_end = self.delivery.advance_time(now);
 
         self.pause_partitions(now);
@@ -186,6 +198,25 @@ impl<'a> Receiver<'a> {
         let full = self.permit.as_ref().map_or(0, |permit| permit.limited.full);
         self.reporter.update(now, &mut self.delivery, &self.partitions, self.member, full);
         delay_end.map_or(now + TICK, |end| end.min(now + TICK))
+    }
+
+    fn follow_freeze(&mut self, now: Instant) {
+        let ran_at = std::mem::replace(&mut self.woke_at, now);
+        if now > ran_at + FREEZE {
+            tracing::warn!("the process was frozen or short of CPU for a second; checking its topics again");
+            let began_at = self.freeze.map_or(ran_at, |freeze| freeze.began_at);
+            self.freeze = Some(Freeze { began_at, ended_at: now });
+        }
+        let Some(Freeze { began_at, ended_at }) = self.freeze else { return };
+
+        // The result of a job can have waited in its socket, so only a new job shows that the database is the same.
+        self.job_ended_at = self.job_ended_at.min(began_at);
+        if now > began_at + LONG_FREEZE {
+            self.partitions.deactivate_all(&mut self.delivery);
+            self.freeze = None;
+        } else if !self.has_job && self.partitions.are_surveyed_since(ended_at) {
+            self.freeze = None;
+        }
     }
 
     fn pause_partitions(&mut self, now: Instant) {
@@ -227,7 +258,10 @@ impl<'a> Receiver<'a> {
 
     fn start_survey(&mut self, now: Instant) {
         let newest = self.partitions.inactive_since().max();
-        if !self.has_survey && (newest > Some(self.surveyed_at) || now > self.surveyed_at + SURVEY_INTERVAL) {
+        let needed_since = newest.max(self.freeze.map(|freeze| freeze.ended_at));
+        if !self.has_survey
+            && (needed_since > Some(self.surveyed_at) || now > self.surveyed_at + SURVEY_INTERVAL)
+        {
             self.has_survey = true;
             self.surveyed_at = Instant::now();
             self.running.push(self.clients.survey(self.surveyed_at, newest.is_some()).boxed());
@@ -235,7 +269,7 @@ impl<'a> Receiver<'a> {
     }
 
     fn next_job(&mut self, now: Instant) -> Option<Job> {
-        if self.has_job {
+        if self.has_job || self.freeze.is_some() {
             return None;
         }
         if now >= self.next_save {
