@@ -21,7 +21,9 @@ from psycopg.types.json import Jsonb
 NAME, PORT, CONTROL_FILE, *NEXT_TOPICS = sys.argv[1:]
 # The receiver waits two seconds for proof, so some late commits are in time.
 MAX_LATE_SECONDS = 3
-SLOW_EVENT_SECONDS = 0.05
+# On two busy cores, a request takes up to 0.2 s anyway. A shorter delay would need more events than a key can
+# catch up on.
+SLOW_EVENT_SECONDS = 0.5
 # The receiver retries a failure from memory only if it took less than a second.
 SLOW_FAILURE_SECONDS = 3
 EVENTS_PER_SINGLE_FAILURE = 50

@@ -16,7 +16,7 @@ from .system import System
 from .writers import append
 
 # The inverse of the handler's SLOW_EVENT_SECONDS.
-SLOW_EVENTS_PER_SECOND = 20
+SLOW_EVENTS_PER_SECOND = 2
 # At this rate, the slowly failing first attempts take 9 of each receiver's 16 slots.
 PROVIDER_EVENTS_PER_SECOND = 6
 
