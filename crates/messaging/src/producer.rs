@@ -307,7 +307,7 @@ impl Producer {
             outcome.failure =
                 self.check_phase(&phase, &clients, &targets, &outcome.acks, enqueued.and(waited).err());
             match outcome.failure {
-                None => self.adapt_to_speed(&phase, responses, &targets),
+                None => self.adapt_to_speed(&phase, responses),
                 Some(_) => {
                     self.request_time = responses.time_each(phase.acknowledged_load(&targets, &outcome.acks))
                 }
@@ -341,15 +341,14 @@ impl Producer {
     }
 
     /// Times the phase's requests, and asks for more clients if they waited behind each other.
-    fn adapt_to_speed(&mut self, phase: &Phase, responses: Responses, targets: &[Option<Target>]) {
+    fn adapt_to_speed(&mut self, phase: &Phase, responses: Responses) {
         let Some(request_time) = responses.time_each(phase.load) else { return };
         // The estimate falls gradually, because this phase may have missed the slowest broker.
         self.request_time = Some(request_time.max(self.request_time.unwrap_or_default() * 3 / 4));
 
         // More clients would share the same quota.
         if !self.is_throttled() {
-            let sent = phase.positions.iter().filter_map(|position| targets[*position]);
-            self.pool.observe(phase.load, request_time, || self.topics.demand(sent));
+            self.pool.observe(phase.load, request_time, || self.topics.demand(Instant::now()));
         }
     }
 

@@ -22,7 +22,7 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// An id is never reused, so a new client cannot inherit the warm partitions of a closed one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ClientId(u64);
+pub(super) struct ClientId(pub(super) u64);
 
 /// Dropping it closes the client in the background.
 pub(super) struct Client {

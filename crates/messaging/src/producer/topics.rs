@@ -15,6 +15,8 @@ use crate::{Partitioner, survey::TopicPartition};
 /// ack from the partition for this long. The reason is that the broker forgets an idle producer after
 /// `producer.id.expiration.ms` (one day by default). The broker then accepts any sequence number from that producer.
 const WARM_FOR: Duration = Duration::from_secs(3600);
+/// An older ack may come from a topic that was deleted since, and a failed probe would keep the pool from growing.
+const IN_USE_FOR: Duration = Duration::from_secs(30);
 
 type BrokerId = i32;
 
@@ -162,16 +164,23 @@ impl Topics {
         }
     }
 
-    /// Asks for one client for each partition in use on the busiest broker. They must reach the leaders of `targets`.
-    pub(super) fn demand(&self, targets: impl Iterator<Item = Target>) -> Demand {
-        let by_broker: BTreeMap<_, _> = targets.map(|target| (target.connection.broker, target)).collect();
-        let probe = |target| {
-            Some(TopicPartition { topic: self.name(target)?.to_owned(), partition: target.partition as i32 })
-        };
+    /// Asks for one client for each partition in use on the busiest broker. They must reach each leader that has
+    /// recently acknowledged a record, because a small batch uses only some of them.
+    pub(super) fn demand(&self, now: Instant) -> Demand {
+        let mut probes = BTreeMap::new();
+        for (name, index) in &self.indexes {
+            for (number, partition) in self.topics[*index].partitions.iter().enumerate() {
+                if partition.last_ack.is_some_and(|last| now.duration_since(last.at) < IN_USE_FOR) {
+                    let probe = || TopicPartition { topic: name.clone(), partition: number as i32 };
+                    probes.entry(partition.leader).or_insert_with(probe);
+                }
+            }
+        }
+
         Demand {
             clients: self.used_partitions.values().copied().max().unwrap_or_default(),
             brokers: self.brokers,
-            probes: by_broker.into_values().filter_map(probe).collect(),
+            probes: probes.into_values().collect(),
         }
     }
 
@@ -185,5 +194,30 @@ impl Topics {
     pub(super) fn mark_warm(&mut self, target: Target, now: Instant) {
         self.topics[target.topic].partitions[target.partition].last_ack =
             Some(LastAck { client_id: target.client_id, at: now });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_clients_probe_every_leader_with_a_recent_ack() {
+        let start = Instant::now();
+        let acked = |leader, seconds| Partition {
+            leader,
+            last_ack: Some(LastAck { client_id: ClientId(0), at: start + Duration::from_secs(seconds) }),
+            ..Partition::default()
+        };
+        let unused = Partition { leader: 4, ..Partition::default() };
+        let partitions = vec![acked(1, 60), acked(1, 60), acked(2, 45), acked(3, 0), unused];
+        let topics = Topics {
+            indexes: [("orders".to_owned(), 0)].into(),
+            topics: vec![Topic { exists: true, partitions }],
+            ..Topics::default()
+        };
+
+        let probes = topics.demand(start + Duration::from_secs(60)).probes;
+        assert_eq!(Vec::from_iter(probes.iter().map(|probe| probe.partition)), [0, 2]);
     }
 }
