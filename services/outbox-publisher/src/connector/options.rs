@@ -169,7 +169,7 @@ impl Connector {
             } else if let Some(is_harmless) = is_harmless_value(name, in_router, value) {
                 refused.extend((!is_harmless).then_some(name.as_str()));
             } else if let Some((_, why)) = WITHOUT_EFFECT.iter().find(|(list, _)| is_listed(list, name)) {
-                self.warnings.push(format!("`{name}` has no effect: {why}"));
+                self.warnings.push(format!("`{name}` has no effect: {why}{}", replacement(name)));
             } else if !is_listed(OPERATIONAL, name) && !COMMENTS.iter().any(|start| name.starts_with(*start))
             {
                 // If a password continues on a second line without a backslash, that line is parsed as an option name.
@@ -188,7 +188,8 @@ impl Connector {
     }
 
     fn find_objections(&self) -> Vec<String> {
-        let objection = |name: &str| self.broken_rule(name).map(|rule| refuse(name, rule).0);
+        let objection =
+            |name: &str| self.broken_rule(name).map(|rule| refuse(name, rule).0 + &replacement(name));
         self.names().filter_map(objection).collect()
     }
 
@@ -337,6 +338,16 @@ fn is_harmless_value(name: &str, in_router: &str, value: &str) -> Option<bool> {
             value == *default
         }
     })
+}
+
+/// Returns the advice for a list that Debezium 2 has renamed, or else an empty string.
+fn replacement(name: &str) -> String {
+    let new_name = name.replace("whitelist", "include.list").replace("blacklist", "exclude.list");
+    if is_listed(VERSION_1_LISTS, name) {
+        format!("; its replacement is `{new_name}`")
+    } else {
+        String::new()
+    }
 }
 
 /// A name without a package is Connect's alias for a class.

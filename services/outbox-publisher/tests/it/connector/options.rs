@@ -73,6 +73,7 @@ async fn objections_prevent_a_takeover_but_do_not_stop_a_deployment() {
         for (name, _) in OPTIONS.lines().filter_map(|line| line.trim().split_once('=')) {
             assert!(output.contains(&format!("`{name}`")), "{name}: {output}");
         }
+        assert!(output.contains("its replacement is `table.exclude.list`"), "{output}");
     }
 
     fixture.configure("");
@@ -80,6 +81,18 @@ async fn objections_prevent_a_takeover_but_do_not_stop_a_deployment() {
 
     fixture.configure(&options);
     fixture.insert(1, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=1");
+}
+
+#[tokio::test]
+async fn slot_name_can_start_with_a_digit() {
+    let fixture = Captured::new("").await;
+    let slot = format!("1_{}", fixture.database.name());
+    fixture.execute(&format!("select pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
+    fixture.configure(&format!("slot.name={slot}"));
+    fixture.insert(1, &["a"]).await;
+
+    fixture.command("--dry-run").await.unwrap();
     assert_eq!(fixture.published().await, "a=1");
 }
 
