@@ -1,6 +1,6 @@
 //! The checks that `doctor` runs on the database of one outbox.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, error::Error as _, io};
 
 use database::internal::UNREACHED_SCHEMA;
 use outbox::{Error, internal::shell_word};
@@ -24,6 +24,11 @@ use crate::{
 
 pub(super) const CONNECTION_FIX: &str = "check the database URL, its login and pg_hba.conf. The server must be a \
     primary that runs Postgres 14 or later, with default_transaction_read_only off";
+
+/// A managed database can turn read-only when a slot has filled its disk. Brew must write in order to release that WAL.
+const READ_ONLY_FIX: &str = "if this server is a standby, point the URL at the primary. If a full disk has made it \
+    read-only, let the publisher release its slot's WAL, and reset this override afterwards; with its login, run: \
+    begin read write; alter role session_user set default_transaction_read_only = off; commit;";
 
 const OUTBOX_SCHEMA: &str = "
     select nspname::text from pg_namespace n join pg_class c on relnamespace = n.oid where c.oid = 'outbox'::regclass";
@@ -85,13 +90,7 @@ impl<'s> Checker<'s> {
             Ok(())
         };
         if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
-            let is_pooled = matches!(error, Error::Invalid { rule: UNREACHED_SCHEMA, .. });
-            let fix = if is_pooled {
-                "point url at Postgres itself, or set the role's search_path"
-            } else {
-                CONNECTION_FIX
-            };
-            self.results.report.problem(telemetry::chain(&error), fix);
+            self.results.report.problem(telemetry::chain(&error), connection_fix(&error));
         }
         if self.results.report.problem_count() > problems_before {
             self.results.unhealthy.push(outbox.name.clone());
@@ -135,6 +134,24 @@ impl<'s> Checker<'s> {
         }
         Ok(())
     }
+}
+
+fn connection_fix(error: &Error) -> &'static str {
+    match error {
+        Error::Invalid { rule: UNREACHED_SCHEMA, .. } => {
+            "point url at Postgres itself, or set the role's search_path"
+        }
+        Error::Session(error) if is_read_only(error) => READ_ONLY_FIX,
+        _ => CONNECTION_FIX,
+    }
+}
+
+/// tokio-postgres reports a server that fails `target_session_attrs` as an I/O error of its own making.
+fn is_read_only(error: &tokio_postgres::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| {
+        cause.kind() == io::ErrorKind::PermissionDenied && cause.raw_os_error().is_none()
+    })
 }
 
 /// Checks the privileges that partition maintenance needs.
