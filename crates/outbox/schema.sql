@@ -127,6 +127,11 @@ create table if not exists outbox_control (
     -- A publisher's latest problem with Kafka, which `doctor` prints.
     kafka_problem    text        null,
     kafka_problem_at timestamptz null,
+    -- What one run of partition maintenance leaves for the next (src/maintenance/history.rs).
+    maintenance jsonb       null,
+    -- A publisher's latest findings about overdue partitions, which `doctor` prints.
+    overdue     jsonb       null,
+    overdue_at  timestamptz null,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
 );
 

@@ -63,7 +63,10 @@ begin
             add column if not exists binary_payloads boolean not null default false,
             add column if not exists keep_through_id bigint null,
             add column if not exists kafka_problem text null,
-            add column if not exists kafka_problem_at timestamptz null;
+            add column if not exists kafka_problem_at timestamptz null,
+            add column if not exists maintenance jsonb null,
+            add column if not exists overdue jsonb null,
+            add column if not exists overdue_at timestamptz null;
         alter table if exists outbox_shard alter streamed drop not null;
         alter table if exists outbox_stream add column if not exists connector jsonb null;
         alter table if exists outbox_decisions

@@ -3,6 +3,7 @@
 pub use crate::{
     admin::compaction::{Newest, RowTopics, newest_of_keys, superseded_topics, topics_of},
     admin::finding::{Finding, Level},
+    admin::holders::lingering_writer,
     admin::kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics},
     admin::parked::reroute,
     append::{Appended, append_with_spans},
@@ -16,6 +17,9 @@ pub use crate::{
         drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
         install_sql_for_url,
         privileges::{grant_publisher, grant_publisher_sql, missing_grants},
+    },
+    maintenance::{
+        LockPolicy, Overdue, maintain, overdue_partitions, recent_overdue, require_all_rows, store_overdue,
     },
     wal::check_standby_names,
 };

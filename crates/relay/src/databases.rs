@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use database::ConnectionString;
+use outbox::internal::LockPolicy;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,9 @@ pub struct SharedOptions {
     pub format: RecordFormat,
     /// Partition maintenance.
     pub upkeep: UpkeepOptions,
+    /// The settings of partition maintenance that [`UpkeepOptions`] lacks.
+    #[doc(hidden)]
+    pub lock_policy: LockPolicy,
     /// The maximum number of connections to one database. Four of them are reserved for work other than publishing. CDC
     /// and exactly-once delivery open their own connections, which do not count towards this limit.
     pub max_connections: usize,
@@ -36,6 +40,7 @@ impl Default for SharedOptions {
         Self {
             format: RecordFormat::Brew,
             upkeep: UpkeepOptions::default(),
+            lock_policy: LockPolicy::default(),
             max_connections: 20,
             connectors: BTreeMap::new(),
         }
@@ -49,7 +54,7 @@ impl SharedOptions {
     /// Returns an error that names the invalid key.
     pub fn validate(&self) -> Result<(), Error> {
         check_rules(&[(self.max_connections > OTHER_CONNECTIONS, "max_connections must be at least 5")])?;
-        self.upkeep.validate()
+        self.upkeep.validate_with(self.lock_policy)
     }
 }
 

@@ -20,6 +20,7 @@ mod maintenance;
 mod metrics;
 mod notify_listener;
 mod options;
+mod overdue;
 mod polling;
 mod presence;
 mod publish;

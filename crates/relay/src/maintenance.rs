@@ -4,13 +4,14 @@ use std::{convert::Infallible, time::Duration};
 
 use outbox::{
     MaintenanceOptions, MaintenanceReport, SessionOptions,
-    internal::{allow_silence, limit_silence},
+    internal::{LockPolicy, allow_silence, limit_silence, maintain},
 };
 use serde::Deserialize;
+use tokio::sync::Notify;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Config, Error, Options, Source, options::check_rules, shared::Pool};
+use crate::{Config, Error, Options, Source, options::check_rules, overdue::Monitor, shared::Pool};
 
 /// The settings for partition maintenance, which creates daily partitions and drops expired ones.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -27,7 +28,7 @@ pub struct UpkeepOptions {
     /// are past this retention. A value of 0 disables dropping.
     pub retention_hours: u64,
     /// How long to wait for a table lock. Keep it short, because other queries on the table queue behind the waiting
-    /// lock request.
+    /// lock request. Overdue work waits up to three seconds, or for this time if it is longer.
     pub lock_timeout_ms: u64,
     /// How long a maintenance statement may run while it holds a table lock.
     pub statement_timeout_ms: u64,
@@ -61,6 +62,19 @@ impl UpkeepOptions {
         check_rules(&rules)
     }
 
+    pub(crate) fn validate_with(&self, policy: LockPolicy) -> Result<(), Error> {
+        self.validate()?;
+
+        let is_any_hour = policy.utc_hour.is_none();
+        check_rules(&[
+            (is_any_hour || self.days_ahead >= 2, "upkeep.utc_hour needs upkeep.days_ahead of at least 2"),
+            (
+                is_any_hour || self.every_ms <= 1_800_000,
+                "upkeep.utc_hour needs upkeep.every_ms of at most 1800000",
+            ),
+        ])
+    }
+
     fn for_outbox(&self) -> MaintenanceOptions {
         let hours = self.retention_hours;
         MaintenanceOptions {
@@ -86,8 +100,15 @@ pub async fn upkeep(
     shutdown: CancellationToken,
 ) -> Result<(), Infallible> {
     if options.enabled {
-        let (pool, session) = (Pool::without_reuse(), relay.direct_session(&source));
-        shutdown.run_until_cancelled(maintain(&source.name, &pool, &session, &options)).await;
+        let maintenance = Maintenance {
+            source: &source.name,
+            session: relay.direct_session(&source),
+            runs: &Pool::without_reuse(),
+            checks: &Pool::without_reuse(),
+            options: &options,
+            policy: LockPolicy::default(),
+        };
+        shutdown.run_until_cancelled(maintenance.run_and_watch()).await;
     }
     Ok(())
 }
@@ -96,42 +117,68 @@ pub async fn upkeep(
 /// the same time (see the slow round in `shared/mod.rs`).
 pub(crate) async fn in_slow_round(setup: &Config) -> Infallible {
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
-    let session = setup.options.direct_session(&setup.source);
-    maintain(&setup.source.name, &setup.database.maintenance, &session, &setup.upkeep).await
+
+    let maintenance = Maintenance {
+        source: &setup.source.name,
+        session: setup.options.direct_session(&setup.source),
+        runs: &setup.database.maintenance,
+        checks: &setup.database.checks,
+        options: &setup.upkeep,
+        policy: setup.lock_policy,
+    };
+    maintenance.run_and_watch().await
 }
 
-async fn maintain(
-    source: &str,
-    pool: &Pool<Client>,
-    session: &SessionOptions,
-    options: &UpkeepOptions,
-) -> Infallible {
-    loop {
-        let run = async {
-            let mut borrowed = pool.client(session).await?;
-            limit_silence(&borrowed.client, session.idle_in_transaction_timeout).await?;
-            let report = outbox::maintain_partitions(&mut borrowed.client, options.for_outbox()).await?;
-            allow_silence(&borrowed.client).await?;
-            borrowed.give_back();
-            Ok::<_, outbox::Error>(report)
-        };
-        let wait = match run.await {
-            Ok(report) => {
-                log_report(source, &report);
-                if report.left.is_empty() { options.every_ms } else { options.every_ms.min(30_000) }
-            }
-            Err(error) => {
-                tracing::warn!(
-                    source,
-                    error = telemetry::chain(&error),
-                    "outbox partition maintenance failed"
-                );
-                options.every_ms
-            }
-        };
-        // Add jitter, because outboxes in one database share the maintenance lock. With equal intervals, the same
-        // outbox could find the lock taken every time.
-        tokio::time::sleep(Duration::from_millis(wait - fastrand::u64(..=wait / 10))).await;
+struct Maintenance<'a> {
+    source: &'a str,
+    session: SessionOptions,
+    runs: &'a Pool<Client>,
+    /// The result is checked on another connection, because a run can be stuck.
+    checks: &'a Pool<Client>,
+    options: &'a UpkeepOptions,
+    policy: LockPolicy,
+}
+
+impl Maintenance<'_> {
+    async fn run_and_watch(&self) -> Infallible {
+        let has_run = Notify::new();
+        let monitor = Monitor::new(self.source, self.options.for_outbox().retention);
+        tokio::select! {
+            never = self.run_periodically(&has_run) => never,
+            never = monitor.watch(self.checks, &self.session, &has_run) => never,
+        }
+    }
+
+    async fn run_periodically(&self, has_run: &Notify) -> Infallible {
+        let every_ms = self.options.every_ms;
+        loop {
+            let wait = match Box::pin(self.run_once()).await {
+                Ok(report) => {
+                    log_report(self.source, &report);
+                    if report.left.is_empty() { every_ms } else { every_ms.min(30_000) }
+                }
+                Err(error) => {
+                    let error = telemetry::chain(&error);
+                    tracing::warn!(source = self.source, error, "outbox partition maintenance failed");
+                    every_ms
+                }
+            };
+            has_run.notify_one();
+
+            // Add jitter, because outboxes in one database share the maintenance lock. With equal intervals, the same
+            // outbox could find the lock taken every time.
+            tokio::time::sleep(Duration::from_millis(wait - fastrand::u64(..=wait / 10))).await;
+        }
+    }
+
+    async fn run_once(&self) -> Result<MaintenanceReport, outbox::Error> {
+        let mut borrowed = self.runs.client(&self.session).await?;
+        limit_silence(&borrowed.client, self.session.idle_in_transaction_timeout).await?;
+        let report = maintain(&mut borrowed.client, self.options.for_outbox(), self.policy).await?;
+
+        allow_silence(&borrowed.client).await?;
+        borrowed.give_back();
+        Ok(report)
     }
 }
 

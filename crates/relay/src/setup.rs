@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use outbox::Wake;
+use outbox::{Wake, internal::LockPolicy};
 use runtime::Health;
 use tokio::sync::watch;
 
@@ -74,6 +74,7 @@ pub(crate) struct Config {
     pub(crate) wake: Wake,
     pub(crate) format: RecordFormat,
     pub(crate) upkeep: UpkeepOptions,
+    pub(crate) lock_policy: LockPolicy,
     pub(crate) connector: Option<Arc<Connector>>,
     pub(crate) database: Arc<Database>,
     /// The schema that is specified in `source.url`.
@@ -105,6 +106,7 @@ impl Config {
             connector: shared.connectors.get(&source.name).cloned(),
             format: shared.format,
             upkeep: shared.upkeep.clone(),
+            lock_policy: shared.lock_policy,
             source,
             target,
             options,

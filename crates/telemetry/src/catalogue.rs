@@ -306,6 +306,12 @@ pub const OUTBOX_TIMER_LATENESS: Metric = gauge(
     "Time for which the earliest waiting timer has been due, or 0 if none is due.",
     &["source"],
 );
+/// The partitions that maintenance has failed to create or to drop in time.
+pub const OUTBOX_OVERDUE: Metric = gauge(
+    "brew_outbox_overdue_partitions",
+    "Tomorrow's partition if it is missing, and the partitions that should have been dropped over a day ago.",
+    &["source", "work", "cause"],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -333,6 +339,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         GROUP_DEAD_LETTERS,
         GROUP_MISSING,
         OUTBOX_TIMER_LATENESS,
+        OUTBOX_OVERDUE,
     ])
 }
 

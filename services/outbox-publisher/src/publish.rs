@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use relay::{Mode, Observer, Published, Setup, SharedOptions, Target, Wake};
+use relay::{Mode, Observer, Published, Setup, Target, Wake};
 use runtime::{Health, Supervisor, serve_admin};
 use tokio_util::sync::CancellationToken;
 
@@ -39,15 +39,12 @@ pub async fn publish_all(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    all.base.validate()?;
+    let mut shared = all.shared_options()?;
     handover::check_start(&all).await?;
-    let AllSettings { base: settings, topic_partitions, format, max_connections, connectors } = all;
-    let mut shared = SharedOptions::default();
-    (shared.format, shared.upkeep, shared.max_connections) =
-        (format, settings.upkeep.clone(), max_connections);
+    let AllSettings { base: settings, topic_partitions, connectors, .. } = all;
     shared.connectors =
         connectors.iter().map(|(name, source)| (name.clone(), Arc::new(source.for_relay()))).collect();
-    shared.validate()?;
+
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     let relays = shutdown.child_token();

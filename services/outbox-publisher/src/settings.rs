@@ -4,11 +4,15 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use database::ConnectionString;
 use messaging::KafkaOptions;
-use outbox::shared::{Schemas, matching_schemas};
+use outbox::{
+    internal::LockPolicy,
+    shared::{Schemas, matching_schemas},
+};
 use relay::{Delivery, RecordFormat, SharedOptions, Source, WantedMode};
 use runtime::AdminOptions;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
+use serde_json::Value;
 
 pub use crate::compat::load;
 use crate::{connector, error::Error, migrate::schema};
@@ -95,6 +99,8 @@ pub struct AllSettings {
     pub format: RecordFormat,
     /// The maximum number of connections to one database, from `relay.max_connections`.
     pub max_connections: usize,
+    /// From `upkeep.max_lock_timeout_ms` and `upkeep.utc_hour`.
+    pub(crate) lock_policy: LockPolicy,
     /// The connectors of the sources that are in connector mode, by source name.
     pub(crate) connectors: BTreeMap<String, connector::Source>,
 }
@@ -106,14 +112,27 @@ impl AllSettings {
     pub fn has_connector(&self) -> bool {
         !self.connectors.is_empty()
     }
+
+    /// Checks the settings, and returns the relay's options for all outboxes.
+    pub(crate) fn shared_options(&self) -> Result<SharedOptions, Error> {
+        self.base.validate()?;
+
+        let mut shared = SharedOptions::default();
+        shared.format = self.format;
+        shared.upkeep = self.base.upkeep.clone();
+        shared.lock_policy = self.lock_policy;
+        shared.max_connections = self.max_connections;
+        shared.validate()?;
+        Ok(shared)
+    }
 }
 
 impl From<Settings> for AllSettings {
     fn from(base: Settings) -> Self {
         let topic_partitions =
             events::topic::ALL.map(|topic| (topic.to_owned(), base.kafka.partitions)).into();
-        let SharedOptions { format, max_connections, .. } = SharedOptions::default();
-        Self { base, topic_partitions, format, max_connections, connectors: BTreeMap::new() }
+        let SharedOptions { format, max_connections, lock_policy, .. } = SharedOptions::default();
+        Self { base, topic_partitions, format, max_connections, lock_policy, connectors: BTreeMap::new() }
     }
 }
 
@@ -266,11 +285,12 @@ fn read(
 ) -> Result<AllSettings, settings::Error> {
     // An application shares its token with inbox-receiver, and often runs `migrate` in the same environment.
     let env = env.into_iter().filter(|(name, _)| !name.starts_with("BREW__HANDLER__"));
-    let mut values: serde_json::Value = settings::load(include_str!("../config/default.toml"), file, env)?;
+    let mut values: Value = settings::load(include_str!("../config/default.toml"), file, env)?;
     let mut take = |section: &str, key| values[section].as_object_mut()?.remove(key);
     let (list, cloudevents) =
         (take("kafka", "topic_partitions").unwrap_or_default(), take("relay", "cloudevents"));
     let max_connections = take("relay", "max_connections").and_then(|value| value.as_u64());
+    let lock_policy = lock_policy(take("upkeep", "max_lock_timeout_ms"), take("upkeep", "utc_hour"))?;
     let mut connectors = BTreeMap::new();
     for (name, source) in values["sources"].as_object_mut().into_iter().flatten() {
         let path = source.as_object_mut().and_then(|source| source.remove("debezium")).unwrap_or_default();
@@ -280,8 +300,11 @@ fn read(
                 .insert(name.clone(), read.map_err(|why| invalid(&format!("sources.{name}.debezium"), why))?);
         }
     }
-    let mut all =
-        AllSettings { connectors, ..serde_path_to_error::deserialize::<_, Settings>(values)?.into() };
+    let mut all = AllSettings {
+        connectors,
+        lock_policy,
+        ..serde_path_to_error::deserialize::<_, Settings>(values)?.into()
+    };
     all.max_connections = max_connections
         .and_then(|count| usize::try_from(count).ok())
         .filter(|count| *count >= 5)
@@ -302,6 +325,19 @@ fn read(
     Ok(all)
 }
 
+fn lock_policy(max_timeout_ms: Option<Value>, hour: Option<Value>) -> Result<LockPolicy, settings::Error> {
+    let max_timeout_ms = max_timeout_ms
+        .and_then(|value| value.as_u64())
+        .filter(|ms| (1..=3_600_000).contains(ms))
+        .ok_or_else(|| invalid("upkeep.max_lock_timeout_ms", "must be 1 to 3600000"))?;
+    let hour = hour
+        .and_then(|value| value.as_i64())
+        .filter(|hour| (-1..=23).contains(hour))
+        .ok_or_else(|| invalid("upkeep.utc_hour", "must be 0 to 23, or -1 for any hour"))?;
+
+    Ok(LockPolicy { max_timeout: Duration::from_millis(max_timeout_ms), utc_hour: u8::try_from(hour).ok() })
+}
+
 fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
     settings::Error::Invalid(vec![format!("`{name}`: {why}")])
 }
@@ -311,6 +347,7 @@ mod tests {
     #[test]
     fn default_toml_matches_the_default_options_of_the_relay_crate() {
         assert_eq!(super::load(None).unwrap().upkeep, relay::UpkeepOptions::default());
+        assert_eq!(super::load_all(None).unwrap().lock_policy, super::LockPolicy::default());
         assert_eq!(super::load(None).unwrap().relay, relay::Options::default());
         assert_eq!(
             super::load_all(None).unwrap().max_connections,

@@ -8,7 +8,7 @@ use std::{
 use operations::{Database, Pool};
 use outbox::{
     bridge,
-    internal::{Part, connector, drift, drift_interval, timers},
+    internal::{Level, Part, connector, drift, drift_interval, recent_overdue, timers},
     shared::observe_replicas,
 };
 use serde::Serialize;
@@ -57,6 +57,8 @@ pub(crate) struct Backlog {
     pub(crate) paused: bool,
     /// Whether a timer has been due for over a minute. It is false if the console may not read the timers.
     has_overdue_timer: bool,
+    /// Whether partition maintenance needs an operator. `doctor` gives the cause.
+    has_overdue_partition: bool,
     /// The running publisher replicas of this outbox.
     pub(crate) replicas: Vec<Replica>,
     /// False if the console's database role cannot read the list of replicas.
@@ -110,6 +112,7 @@ pub(crate) enum State {
     Behind,
     OverdueTimers,
     FailedRows,
+    OverduePartitions,
     PublisherUnknown,
     CatchingUp,
     UpToDate,
@@ -127,6 +130,7 @@ impl State {
             Self::Behind => "behind",
             Self::OverdueTimers => "overdue timers",
             Self::FailedRows => "failed rows",
+            Self::OverduePartitions => "overdue partitions",
             Self::PublisherUnknown => "publisher unknown",
             Self::CatchingUp => "catching up",
             Self::UpToDate => "up to date",
@@ -152,6 +156,7 @@ impl Outbox {
             (backlog.stream.as_ref().is_some_and(connector::Status::is_late), State::Behind),
             (backlog.has_overdue_timer, State::OverdueTimers),
             (self.failed_rows() > 0, State::FailedRows),
+            (backlog.has_overdue_partition, State::OverduePartitions),
             (!backlog.sees_replicas, State::PublisherUnknown),
             (
                 backlog
@@ -225,6 +230,8 @@ async fn read_backlog(
     let rows = client.query_typed_one(RETRIES_AND_TOPICS, &[]).await?;
     let has_overdue_timer = rows.try_get("sees_timers")?
         && timers::list(&client, "", 1).await?.iter().any(|timer| timer.is_overdue);
+    let has_overdue_partition =
+        recent_overdue(&client).await?.iter().any(|finding| finding.level == Level::Problem);
     let drift = match before.as_ref().map(|before| before.drift) {
         Some(last) if Instant::now() < last.next_at => last,
         _ => DriftCheck {
@@ -266,6 +273,7 @@ async fn read_backlog(
         retrying: rows.try_get("retrying")?,
         topics: rows.try_get("topics")?,
         has_overdue_timer,
+        has_overdue_partition,
         paused: gauges.paused,
         replicas,
         sees_replicas: reports.is_some(),

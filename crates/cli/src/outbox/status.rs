@@ -10,7 +10,10 @@ use operations::{
     Database,
     status::{OutboxStatus, status},
 };
-use outbox::{bridge, internal::connector};
+use outbox::{
+    bridge,
+    internal::{connector, lingering_writer, recent_overdue},
+};
 use serde_json::json;
 
 use super::OutboxSelector;
@@ -19,14 +22,15 @@ use super::OutboxSelector;
 const MAX_EXACT_PENDING: i64 = 10_000;
 
 /// If there are more outboxes than this, the output omits the idle ones. An outbox is still listed if it is paused or
-/// if it has pending rows, parked rows or a broken bridge. `--json` and `--count` always list all outboxes.
+/// if it has pending rows, parked rows, a broken bridge or a warning. `--json` and `--count` list all outboxes.
 const MAX_LISTED: usize = 20;
 const CONCURRENT_READS: usize = 4;
 
-/// Where an outbox's events come from, apart from its own writers.
-struct Inputs {
+/// What the command shows besides an outbox's backlog and replicas.
+struct Details {
     bridges: Vec<bridge::Status>,
     stream: Option<connector::Status>,
+    warnings: Vec<String>,
 }
 
 /// Prints the status of every outbox that can be read. If any outbox cannot be read, returns an error after printing
@@ -44,21 +48,23 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
     ensure!(failures.is_empty() || !found.is_empty(), failures.join("\n"));
     let outboxes = found.len();
     if !json && !count && outboxes > MAX_LISTED {
-        found.retain(|(OutboxStatus { gauges, .. }, Inputs { bridges, stream })| {
+        found.retain(|(OutboxStatus { gauges, .. }, Details { bridges, stream, warnings })| {
             gauges.pending + gauges.parked > 0
+                || !warnings.is_empty()
                 || gauges.paused
                 || stream.is_some()
                 || bridges.iter().any(|one| one.problem.is_some())
         });
     }
-    let (all, inputs): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+    let (all, details): (Vec<_>, Vec<_>) = found.into_iter().unzip();
     if json {
-        line(serde_json::to_string_pretty(&all.iter().zip(&inputs).map(as_json).collect::<Vec<_>>())?);
+        line(serde_json::to_string_pretty(&all.iter().zip(&details).map(as_json).collect::<Vec<_>>())?);
     } else {
         show(&all, count);
         show_replicas(&all);
-        show_bridges(&all, &inputs);
-        show_streams(&all, &inputs);
+        show_bridges(&all, &details);
+        show_streams(&all, &details);
+        show_warnings(&all, &details);
     }
     if all.len() < outboxes {
         let idle = outboxes - all.len();
@@ -69,20 +75,22 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
 }
 
 /// Returns `None` for a database that has only an inbox.
-async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(OutboxStatus, Inputs)>> {
+async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(OutboxStatus, Details)>> {
     let mut client = database.open().await?;
     if outbox::is_inbox_only(&client).await? {
         note(format_args!("{} has an inbox, but no outbox", database.name));
         return Ok(None);
     }
     let outbox = status(&mut client, &database.name, count).await?;
-    Ok(Some((
-        outbox,
-        Inputs { bridges: bridge::bridges(&client).await?, stream: connector::status(&client).await? },
-    )))
+    let bridges = bridge::bridges(&client).await?;
+    let stream = connector::status(&client).await?;
+
+    let mut warnings = Vec::from_iter(lingering_writer(&client).await?);
+    warnings.extend(recent_overdue(&client).await?.into_iter().map(|finding| finding.found));
+    Ok(Some((outbox, Details { bridges, stream, warnings })))
 }
 
-fn as_json((outbox, inputs): (&OutboxStatus, &Inputs)) -> serde_json::Value {
+fn as_json((outbox, details): (&OutboxStatus, &Details)) -> serde_json::Value {
     let OutboxStatus { service, gauges, counted, replicas } = outbox;
     let oldest_ms =
         u64::try_from(Duration::from_secs_f64(gauges.oldest_pending_age_s.max(0.0)).as_millis()).ok();
@@ -92,7 +100,8 @@ fn as_json((outbox, inputs): (&OutboxStatus, &Inputs)) -> serde_json::Value {
         "first_pending": gauges.first_pending, "parked": gauges.parked, "paused": gauges.paused,
         "replicas": replicas.iter().map(|one| json!({"name": one.name, "share": one.share})).collect::<Vec<_>>(),
         "published": counted.map(|all| all.published), "discarded": counted.map(|all| all.discarded),
-        "rows": counted.map(|all| all.total), "bridges": inputs.bridges, "stream": inputs.stream,
+        "rows": counted.map(|all| all.total), "bridges": details.bridges, "stream": details.stream,
+        "warnings": details.warnings,
     })
 }
 
@@ -147,10 +156,10 @@ fn show_replicas(all: &[OutboxStatus]) {
     }
 }
 
-fn show_bridges(all: &[OutboxStatus], inputs: &[Inputs]) {
+fn show_bridges(all: &[OutboxStatus], details: &[Details]) {
     let mut table = table();
     table.set_header(["outbox", "bridged table", "state"]);
-    for (OutboxStatus { service, .. }, Inputs { bridges, .. }) in all.iter().zip(inputs) {
+    for (OutboxStatus { service, .. }, Details { bridges, .. }) in all.iter().zip(details) {
         for bridge in bridges {
             let state =
                 bridge.problem.as_ref().map_or("active".to_owned(), |problem| format!("BROKEN: {problem}"));
@@ -162,10 +171,10 @@ fn show_bridges(all: &[OutboxStatus], inputs: &[Inputs]) {
     }
 }
 
-fn show_streams(all: &[OutboxStatus], inputs: &[Inputs]) {
+fn show_streams(all: &[OutboxStatus], details: &[Details]) {
     let mut table = table();
     table.set_header(["outbox", "slot", "lag", "retained WAL", "state"]);
-    for (OutboxStatus { service, .. }, Inputs { stream, .. }) in all.iter().zip(inputs) {
+    for (OutboxStatus { service, .. }, Details { stream, .. }) in all.iter().zip(details) {
         let Some(stream) = stream else { continue };
         let lag = format!("{:.0} s", stream.lag_seconds);
         let retained = format!("{} MB", stream.retained_wal_bytes / 1_000_000);
@@ -177,5 +186,13 @@ fn show_streams(all: &[OutboxStatus], inputs: &[Inputs]) {
     }
     if !table.is_empty() {
         line(table);
+    }
+}
+
+fn show_warnings(all: &[OutboxStatus], details: &[Details]) {
+    for (OutboxStatus { service, .. }, Details { warnings, .. }) in all.iter().zip(details) {
+        for warning in warnings {
+            line(printable(&format!("{service}: {warning}")));
+        }
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod compaction;
 pub(crate) mod control;
 pub(crate) mod explain;
 pub(crate) mod finding;
+pub(crate) mod holders;
 pub(crate) mod kafka_problems;
 pub(crate) mod parked;
 pub(crate) mod rename;

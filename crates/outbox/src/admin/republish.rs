@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use database::Decider;
 use tokio_postgres::Client;
 
-use crate::Error;
+use crate::{Error, maintenance::require_all_rows};
 
 /// Which published rows to send again. A row must match every field that is set.
 #[derive(Debug, Clone, Default)]
@@ -36,7 +36,8 @@ const COUNT: &str = "
 /// function runs, and then send each aggregate's rows in id order. Writers are not blocked.
 ///
 /// # Errors
-/// Returns an error if a statement fails. After an error, nothing has changed.
+/// Returns an error if a statement fails, or while partition maintenance is moving published rows. After an error,
+/// nothing has changed.
 pub async fn republish(
     client: &mut Client,
     selection: &Selection,
@@ -45,11 +46,14 @@ pub async fn republish(
 ) -> Result<i64, Error> {
     let Selection { topic, aggregate_id, since, until, ids } = selection;
     if dry_run {
+        require_all_rows(client).await?;
         return Ok(client.query_one(COUNT, &[topic, aggregate_id, since, until, ids]).await?.try_get(0)?);
     }
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '30s'; select from outbox_shard order by shard for update")
         .await?;
+    require_all_rows(tx.client()).await?;
+
     let sql = include_str!("../../sql/republish.sql");
     let rows =
         tx.query_one(sql, &[topic, aggregate_id, since, until, &decider.who, &decider.why, ids]).await?;

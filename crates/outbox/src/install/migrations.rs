@@ -54,5 +54,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0026_follow_up"),
         timers,
         migration!("0028_follow_up_timers"),
+        migration!("0029_maintenance_state"),
     ]
 }

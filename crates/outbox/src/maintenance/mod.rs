@@ -7,22 +7,28 @@
 //!
 //! A step that locks the table has a lock timeout and a statement timeout. If either timeout expires, the step is
 //! postponed to the next run, and the report gives the reason. No row is lost when a step is postponed, because the
-//! rows stay where they are until a run succeeds.
+//! rows stay where they are until a run succeeds. Once the work is [`overdue`], each run waits longer for its lock.
 
+mod history;
+mod overdue;
 mod partitions;
 mod prune;
+mod run;
 
+pub use overdue::{Overdue, overdue_partitions, recent_overdue, store_overdue};
 pub(crate) use partitions::COLUMNS;
+pub use partitions::require_all_rows;
 
 use std::time::Duration;
 
-use time::Date;
-use tokio_postgres::{
-    Client, Error as DbError, Transaction,
-    error::{Severity, SqlState},
-};
+use time::{Date, OffsetDateTime, UtcOffset};
+use tokio_postgres::{Client, Error as DbError, Transaction, error::SqlState};
 
 use crate::Error;
+use history::Cause;
+use run::Run;
+
+const DEFAULT_PARTITION: &str = "outbox_default";
 
 /// The SQL condition for a row that is neither published nor discarded. The queries and the partial index use the same
 /// text, so that the planner can use the index.
@@ -43,6 +49,21 @@ pub struct MaintenanceOptions {
     pub statement_timeout: Duration,
 }
 
+/// When partition maintenance may lock the outbox, and how long overdue work may wait for the lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LockPolicy {
+    /// The longest wait. It has no effect unless it exceeds [`MaintenanceOptions::lock_timeout`].
+    pub max_timeout: Duration,
+    /// If this is set, the outbox is locked only during that hour, or while today's partition is missing.
+    pub utc_hour: Option<u8>,
+}
+
+impl Default for LockPolicy {
+    fn default() -> Self {
+        Self { max_timeout: Duration::from_secs(3), utc_hour: None }
+    }
+}
+
 /// The result of one run of partition maintenance.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MaintenanceReport {
@@ -56,19 +77,6 @@ pub struct MaintenanceReport {
     pub left: Vec<(String, String)>,
 }
 
-impl MaintenanceReport {
-    /// Unwraps the `result` of a maintenance step on `table`. If Postgres rejected the step's statement, records the
-    /// step as postponed and returns `None`, so that the run continues.
-    fn ok_or_postpone<T>(&mut self, table: &str, result: Result<T, DbError>) -> Result<Option<T>, DbError> {
-        let Err(error) = result else { return result.map(Some) };
-        let refusal = error.as_db_error().filter(|server| server.parsed_severity() == Some(Severity::Error));
-        let reason = contention(&error).or(refusal.map(|server| server.message()));
-        let Some(reason) = reason else { return Err(error) };
-        self.left.push((table.to_owned(), reason.to_owned()));
-        Ok(None)
-    }
-}
-
 /// Runs partition maintenance once. Does nothing while another session is running it. It is safe to cancel.
 ///
 /// # Errors
@@ -78,40 +86,76 @@ pub async fn maintain_partitions(
     client: &mut Client,
     options: MaintenanceOptions,
 ) -> Result<MaintenanceReport, Error> {
+    maintain(client, options, LockPolicy { max_timeout: options.lock_timeout, utc_hour: None }).await
+}
+
+/// Like [`maintain_partitions`], but follows `policy`.
+pub async fn maintain(
+    client: &mut Client,
+    options: MaintenanceOptions,
+    policy: LockPolicy,
+) -> Result<MaintenanceReport, Error> {
     let lock = "select pg_try_advisory_lock(hashtextextended('outbox upkeep', 0))";
     if !client.query_one(lock, &[]).await?.try_get::<_, bool>(0)? {
         return Ok(MaintenanceReport::default());
     }
-    let report = run_steps(client, options).await;
+
+    let report = run_and_record(client, options, policy).await;
     let unlock = client.execute("select pg_advisory_unlock(hashtextextended('outbox upkeep', 0))", &[]).await;
     let report = report?;
     unlock?;
     Ok(report)
 }
 
-async fn run_steps(client: &mut Client, options: MaintenanceOptions) -> Result<MaintenanceReport, Error> {
-    let mut report = MaintenanceReport::default();
-    partitions::create_missing(client, options, &mut report).await?;
-    prune::index_past_days(client, options, &mut report).await?;
-    if let Some(retention) = options.retention {
-        prune::drop_expired(client, options, retention, &mut report).await?;
+async fn run_and_record(
+    client: &mut Client,
+    options: MaintenanceOptions,
+    policy: LockPolicy,
+) -> Result<MaintenanceReport, Error> {
+    let mut run = Run::start(client, options, policy).await?;
+    let steps = run_steps(client, &mut run).await;
+    if let Err(error) = &steps {
+        run.postpone(DEFAULT_PARTITION, Cause::Error, telemetry::chain(error));
     }
-    Ok(report)
+
+    let report = run.finish(client).await;
+    steps.and(report)
+}
+
+async fn run_steps(client: &mut Client, run: &mut Run) -> Result<(), Error> {
+    partitions::create_missing(client, run).await?;
+    prune::index_past_days(client, run).await?;
+    if let Some(retention) = run.options.retention {
+        prune::drop_expired(client, run, retention).await?;
+    }
+    Ok(())
 }
 
 /// Begins a transaction that times out instead of blocking other sessions indefinitely.
 async fn begin_with_timeouts(
     client: &mut Client,
-    options: MaintenanceOptions,
+    lock_timeout: Duration,
+    statement_timeout: Duration,
 ) -> Result<Transaction<'_>, DbError> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute(&format!(
         "set local lock_timeout = {}; set local statement_timeout = {}",
-        options.lock_timeout.as_millis(),
-        options.statement_timeout.as_millis()
+        lock_timeout.as_millis(),
+        statement_timeout.as_millis()
     ))
     .await?;
     Ok(tx)
+}
+
+/// Returns the database's time in UTC.
+async fn clock(client: &Client) -> Result<OffsetDateTime, DbError> {
+    let now: OffsetDateTime = client.query_typed_one("select clock_timestamp()", &[]).await?.try_get(0)?;
+    Ok(now.to_offset(UtcOffset::UTC))
+}
+
+/// Rows that were settled before the result have expired at `now`.
+fn cutoff(now: OffsetDateTime, retention: Duration) -> OffsetDateTime {
+    now.saturating_sub(retention.try_into().unwrap_or(time::Duration::MAX))
 }
 
 /// Returns a short name for `error` if contention with other sessions caused it.
@@ -126,7 +170,7 @@ fn contention(error: &DbError) -> Option<&'static str> {
 
 /// Returns the names of the attached daily partitions, oldest first.
 async fn daily_partitions(client: &Client) -> Result<Vec<String>, DbError> {
-    let rows = client.query(include_str!("../../sql/partitions.sql"), &[]).await?;
+    let rows = client.query_typed(include_str!("../../sql/partitions.sql"), &[]).await?;
     rows.iter().map(|row| row.try_get("relname")).collect()
 }
 

@@ -5,26 +5,31 @@
 
 use std::time::Duration;
 
-use time::{OffsetDateTime, UtcOffset};
+use time::OffsetDateTime;
 use tokio_postgres::{Client, Error as DbError};
 
 use super::{
-    MaintenanceOptions, MaintenanceReport, UNSETTLED, begin_with_timeouts, daily_partitions, partition_name,
+    MaintenanceOptions, UNSETTLED, clock, cutoff, daily_partitions,
+    history::{Cause, Obstacle},
+    partition_name,
+    run::Run,
 };
 use crate::{Error, connection::configure_session};
 
+/// The rows of a partition in which every row is published or discarded.
+struct Settled {
+    rows: i64,
+    last_at: Option<OffsetDateTime>,
+}
+
 /// Adds a partial index to each partition that is older than yesterday's. The index covers the rows that are neither
 /// published nor discarded.
-pub(super) async fn index_past_days(
-    client: &Client,
-    options: MaintenanceOptions,
-    report: &mut MaintenanceReport,
-) -> Result<(), Error> {
-    let now: OffsetDateTime = client.query_one("select clock_timestamp()", &[]).await?.try_get(0)?;
-    let yesterday = partition_name((now - time::Duration::DAY).to_offset(UtcOffset::UTC).date());
+pub(super) async fn index_past_days(client: &Client, run: &mut Run) -> Result<(), Error> {
+    let yesterday = partition_name((run.started_at - time::Duration::DAY).date());
     for table in daily_partitions(client).await? {
         if table < yesterday {
-            report.ok_or_postpone(&table, index_unsettled(client, options, &table).await)?;
+            let indexed = index_unsettled(client, run.options, &table).await;
+            run.ok_or_postpone(&table, indexed)?;
         }
     }
     Ok(())
@@ -33,49 +38,40 @@ pub(super) async fn index_past_days(
 /// Drops each partition in which every row has been published or discarded for longer than `retention`.
 pub(super) async fn drop_expired(
     client: &mut Client,
-    options: MaintenanceOptions,
+    run: &mut Run,
     retention: Duration,
-    report: &mut MaintenanceReport,
 ) -> Result<(), Error> {
-    let now: OffsetDateTime = client.query_one("select clock_timestamp()", &[]).await?.try_get(0)?;
-    let cutoff = now - retention;
+    let cutoff = cutoff(clock(client).await?, retention);
     for table in daily_partitions(client).await? {
         // Consider a partition only if its day ended before the cutoff.
-        if table < partition_name(cutoff.to_offset(UtcOffset::UTC).date())
-            && let Some(Some(rows)) =
-                report.ok_or_postpone(&table, drop_if_settled(client, options, &table, cutoff).await)?
-        {
-            report.pruned.push((table, rows));
+        if table < partition_name(cutoff.date()) {
+            let dropped = drop_if_expired(client, run, &table, cutoff).await;
+            run.ok_or_postpone(&table, dropped)?;
         }
     }
     Ok(())
 }
 
-/// Drops `table` if all its rows were published or discarded before `cutoff`. Returns the number of rows dropped, or
-/// `None` if the table was kept.
-async fn drop_if_settled(
+/// Drops `table` if all its rows were published or discarded before `cutoff`.
+async fn drop_if_expired(
     client: &mut Client,
-    options: MaintenanceOptions,
+    run: &mut Run,
     table: &str,
     cutoff: OffsetDateTime,
-) -> Result<Option<i64>, DbError> {
+) -> Result<(), DbError> {
     // 1. Check the rows without a lock, and build the indexes that the check in step 3 needs.
-    if has_adopted_rows(client, table).await? {
-        return Ok(None);
-    }
-    let Some(rows) = count_if_settled(client, table, cutoff).await? else { return Ok(None) };
-    index_unsettled(client, options, table).await?;
-    ensure_index(client, options, table, "settled", "using brin (published_at, discarded_at)").await?;
+    let Some(rows) = count_if_expired(client, run, table, cutoff).await? else { return Ok(()) };
+    index_unsettled(client, run.options, table).await?;
+    ensure_index(client, run.options, table, "settled", "using brin (published_at, discarded_at)").await?;
 
     // 2. Lock the parent table and then the partition, because dropping the partition needs both locks. Every session
     //    locks them in this order, which avoids deadlocks.
-    let tx = begin_with_timeouts(client, options).await?;
-    tx.batch_execute(&format!(
+    let locks = format!(
         "set local enable_seqscan = off;
          lock table only outbox in access exclusive mode;
          lock table {table} in access exclusive mode"
-    ))
-    .await?;
+    );
+    let Some(tx) = run.lock(client, table, &locks).await? else { return Ok(()) };
 
     // 3. Check the rows again. Each subquery must use an index, because the lock now blocks all readers and writers.
     let is_expired = format!(
@@ -84,14 +80,39 @@ async fn drop_if_settled(
             and not exists (select from {table} where discarded_at >= $1)"
     );
     if !tx.query_one(&is_expired, &[&cutoff]).await?.try_get::<_, bool>(0)? {
-        return Ok(None);
+        return Ok(());
     }
 
     // 4. Drop the partition, and record it in `outbox_prunes`.
     tx.batch_execute(&format!("drop table {table}")).await?;
     tx.execute("insert into outbox_prunes (partition, rows) values ($1, $2)", &[&table, &rows]).await?;
     tx.commit().await?;
-    Ok(Some(rows))
+    run.report.pruned.push((table.to_owned(), rows));
+    Ok(())
+}
+
+/// Returns the number of rows in `table` if all were published or discarded before `cutoff`. Otherwise records why the
+/// table stays.
+async fn count_if_expired(
+    client: &Client,
+    run: &mut Run,
+    table: &str,
+    cutoff: OffsetDateTime,
+) -> Result<Option<i64>, DbError> {
+    let history = &mut run.history;
+    if has_adopted_rows(client, table).await? {
+        history.retained_since.insert(table.to_owned(), run.started_at.unix_timestamp());
+        return Ok(None);
+    }
+
+    let Some(Settled { rows, last_at }) = count_if_settled(client, table).await? else {
+        let obstacle =
+            Obstacle { cause: Cause::UnpublishedRows, reason: "it has an unpublished row".to_owned() };
+        history.obstacles.insert(table.to_owned(), obstacle);
+        return Ok(None);
+    };
+    history.retained_since.extend(last_at.map(|at| (table.to_owned(), at.unix_timestamp())));
+    Ok(last_at.is_none_or(|at| at < cutoff).then_some(rows))
 }
 
 /// Whether `table` has rows that `migrate --adopt` copied from an application's own outbox table. Returns false once an
@@ -106,25 +127,22 @@ async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError>
     Ok(client.query_opt(&sql, &[]).await?.is_some())
 }
 
-/// Returns the number of rows in `table` if all were published or discarded before `cutoff`. The count may be slow, but
-/// it blocks no writer. A row that is inserted after the count is not lost. Such a row cannot have been published
-/// before the cutoff, so [`drop_if_settled`] finds it when checking again under the lock, and keeps the table.
-async fn count_if_settled(
-    client: &Client,
-    table: &str,
-    cutoff: OffsetDateTime,
-) -> Result<Option<i64>, DbError> {
+/// The count may be slow, but it blocks no writer. A row that is inserted after the count is not lost. Such a row
+/// cannot have been published before the cutoff, so [`drop_if_expired`] finds it when checking again under the lock.
+async fn count_if_settled(client: &Client, table: &str) -> Result<Option<Settled>, DbError> {
     let all_settled = format!("select not exists (select from {table} where {UNSETTLED})");
     if !client.query_one(&all_settled, &[]).await?.try_get::<_, bool>(0)? {
         return Ok(None);
     }
+
+    // The bounds keep a writer's `infinity` within the range of the Rust type.
     let count = format!(
-        "select count(*) as total, count(*) filter (where coalesce(published_at, discarded_at) < $1) as expired
+        "select count(*) as rows,
+                max(least(greatest(coalesce(published_at, discarded_at, now()), '2000-01-01'), '3000-01-01')) as last_at
            from {table}"
     );
-    let counts = client.query_one(&count, &[&cutoff]).await?;
-    let (total, expired): (i64, i64) = (counts.try_get("total")?, counts.try_get("expired")?);
-    Ok((total == expired).then_some(total))
+    let counts = client.query_one(&count, &[]).await?;
+    Ok(Some(Settled { rows: counts.try_get("rows")?, last_at: counts.try_get("last_at")? }))
 }
 
 /// Creates a partial index on the rows of `table` that are neither published nor discarded, so that they can be found

@@ -10,6 +10,7 @@ mod expected;
 mod large_rows;
 mod maintenance;
 mod marks;
+mod overdue;
 mod passwords;
 mod plan;
 mod primary;

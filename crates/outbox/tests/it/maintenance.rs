@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use outbox::{
-    Claim, ClaimLimits, MaintenanceOptions, MaintenanceReport, Session, maintain_partitions, migrations,
+    Claim, ClaimLimits, Decider, MaintenanceOptions, MaintenanceReport, Selection, Session,
+    maintain_partitions, migrations,
 };
 use testkit::{TestDatabase, session_options, settle_all};
 use tokio_postgres::Client;
@@ -135,22 +136,83 @@ async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_
     let publish =
         "update outbox set published_at = now() where id % 3 > 0 or created_at < now() - interval '1 hour'";
     client.execute(publish, &[]).await.unwrap();
-    // Maintenance moves the published rows, which include all rows of the past days. It cannot attach the partitions or
-    // move the pending rows, because a publisher's transaction (the claim) is open.
+    // The attach could not get its locks, because a publisher's transaction (the claim) is open. No row is moved.
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
     let second = maintain(&mut client).await;
-    assert_eq!((second.made.len(), second.moved, second.left.len()), (0, 18_666, 1), "{second:?}");
+    assert_eq!((second.made.len(), second.moved, second.left.len()), (0, 0, 1), "{second:?}");
+    assert_no_row_lost(&database, 21_000).await;
     drop(claim);
     drop(session);
     // Use a long lock timeout, because autovacuum may hold a lock on the table.
     let third =
         maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }).await.unwrap();
-    assert_eq!((third.made.len(), third.moved, third.left), (5, 2334, vec![]));
+    assert_eq!((third.made.len(), third.moved, third.left), (5, 21_000, vec![]));
     let bytes = "select pg_relation_size('outbox_default')";
     assert_eq!(database.number(bytes).await, 0, "the default partition has no empty pages left to scan");
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 2334);
     assert_no_row_lost(&database, 21_000).await;
+}
+
+async fn republish_all(client: &mut Client) -> Result<i64, outbox::Error> {
+    outbox::republish(client, &Selection::default(), Decider { who: "test", why: "test" }, false).await
+}
+
+#[tokio::test]
+async fn rows_return_to_the_outbox_if_their_table_cannot_be_attached() {
+    let (database, mut client) = outbox().await;
+    let overlap = "
+        create table evening partition of outbox for values from ('2020-01-05 18:00Z') to ('2020-01-06Z');
+        insert into outbox (aggregate_id, topic, payload, created_at, published_at)
+        select 'a', 't', '1', '2020-01-05Z', now() from generate_series(1, 21000)";
+    client.batch_execute(overlap).await.unwrap();
+    let patient = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
+
+    let first = maintain_partitions(&mut client, patient).await.unwrap();
+    assert!(first.made.len() == 3 && first.left[0].1.contains("would overlap"), "{first:?}");
+    assert_no_row_lost(&database, 21_000).await;
+
+    let second = maintain_partitions(&mut client, patient).await.unwrap();
+    assert!(
+        second.left[0].1.contains("once an hour") && second.left[0].1.contains("would overlap"),
+        "{second:?}"
+    );
+    assert_eq!(republish_all(&mut client).await.unwrap(), 21_000);
+}
+
+#[tokio::test]
+async fn republish_refuses_during_a_move_and_finds_every_row_after_its_interruption() {
+    let (database, mut client) = outbox().await;
+    write(&client, "0", Some("0"), 21_000).await;
+    let mut operator = database.client().await;
+    // The move stops at the last row. This lock does not conflict with the test of the attach's locks.
+    let pause_move = "
+        create function pause() returns trigger language plpgsql as
+            'begin perform pg_advisory_xact_lock(1); return old; end';
+        create trigger pause before delete on outbox_default
+           for each row when (old.id = 21000) execute function pause();
+        select pg_advisory_lock(1)";
+    operator.batch_execute(pause_move).await.unwrap();
+
+    let patient = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
+    let (interrupted, ()) = tokio::join!(maintain_partitions(&mut client, patient), async {
+        let mover = "from pg_stat_activity where wait_event = 'advisory' and datname = current_database()";
+        testkit::until("the move", async || {
+            (database.number(&format!("select count(*) {mover}")).await == 1).then_some(())
+        })
+        .await;
+        let refusal = republish_all(&mut operator).await.unwrap_err();
+        assert!(refusal.to_string().contains("finish moving"), "{refusal}");
+        database.execute(&format!("select pg_terminate_backend(pid, 30000) {mover}")).await;
+    });
+    assert!(interrupted.is_err());
+    assert!(republish_all(&mut operator).await.is_err());
+
+    operator.batch_execute("begin; select from outbox").await.unwrap();
+    let blocked = maintain(&mut database.client().await).await;
+    assert!(blocked.made.is_empty(), "{blocked:?}");
+    operator.batch_execute("commit").await.unwrap();
+    assert_eq!(republish_all(&mut operator).await.unwrap(), 21_000);
 }
 
 /// A row has expired if it was published or discarded more than the retention period ago.

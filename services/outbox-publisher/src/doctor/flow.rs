@@ -1,6 +1,6 @@
 //! The `doctor` checks that detect whether an outbox is being published. These checks report a paused outbox, a topic
 //! to which the broker refuses writes, a parked row, and a row that stays pending. They also report the rows
-//! that stay pending in a bridged table.
+//! that stay pending in a bridged table, a transaction that slows the polls, and overdue partitions.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use outbox::{
     Error,
     bridge::Status,
     internal::{
-        WaitingTopic, pending_source_rows, recent_kafka_problem,
+        WaitingTopic, lingering_writer, overdue_partitions, pending_source_rows, recent_kafka_problem,
+        recent_overdue,
         timers::{self, Timer},
         waiting_topics,
     },
@@ -49,7 +50,30 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     if paused.is_none() {
         check_oldest_row(client, report).await?;
     }
+    if let Some(writer) = lingering_writer(client).await? {
+        report.warning(writer, "have its application commit it or roll it back");
+    }
     Ok(())
+}
+
+/// Reports what the publishers have found, because their retention can differ from this command's. Without a publisher,
+/// checks tomorrow's partition if the settings say that the outbox `is_maintained`.
+pub(super) async fn check_partitions(
+    client: &Client,
+    is_maintained: bool,
+    report: &mut Report,
+) -> Result<(), Error> {
+    let mut findings = recent_overdue(client).await?;
+    if findings.is_empty() && is_maintained && !has_publisher(client).await? {
+        findings.extend(overdue_partitions(client, None).await?.iter().map(|missing| missing.finding(false)));
+    }
+
+    findings.into_iter().for_each(|finding| report.add(finding));
+    Ok(())
+}
+
+async fn has_publisher(client: &Client) -> Result<bool, Error> {
+    Ok(!texts(client, PUBLISHER_SESSIONS).await?.is_empty() || !outbox::replicas(client).await?.is_empty())
 }
 
 async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(), Error> {
@@ -124,7 +148,7 @@ async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<()
         if outbox::gauges(client).await?.first_pending != Some(id) {
             return Ok(());
         }
-        if texts(client, PUBLISHER_SESSIONS).await?.is_empty() && outbox::replicas(client).await?.is_empty() {
+        if !has_publisher(client).await? {
             report.warning("rows are pending, and no publisher is connected", "start outbox-publisher");
             return Ok(());
         }

@@ -46,7 +46,7 @@ pub async fn check_all(loaded: Result<AllSettings, settings::Error>, topics: &[S
     let mut report = Report::default();
     report.subject = "settings".to_owned();
     let loaded = loaded.map_err(|error| error.to_string());
-    match loaded.and_then(|all| all.base.validate().map(|()| all).map_err(|error| error.to_string())) {
+    match loaded.and_then(|all| all.shared_options().map(|_| all).map_err(|error| error.to_string())) {
         Err(why) => report.problem(why, "correct the settings file or the environment"),
         Ok(all) => {
             report.ok("valid");

@@ -126,6 +126,7 @@ impl<'s> Checker<'s> {
             report.warning(hidden, HIDDEN_TABLE_FIX);
         }
         flow::check(client, report).await?;
+        flow::check_partitions(client, settings.upkeep.enabled, report).await?;
         topics.extend(texts(client, TOPICS_IN_USE).await?);
         match source.delivery {
             Delivery::AtLeastOnce if connector.is_some() => connector::check_unused(client, report).await?,

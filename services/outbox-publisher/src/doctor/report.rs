@@ -47,6 +47,11 @@ impl Report {
         );
     }
 
+    /// Records a finding of another program under the current subject.
+    pub(super) fn add(&mut self, finding: Finding) {
+        self.push(finding.level, finding.found, finding.fix);
+    }
+
     /// Adds the results of `other` after those of this report.
     pub(super) fn append(&mut self, other: Self) {
         self.findings.extend(other.findings);

@@ -6,6 +6,7 @@ mod binary_payloads;
 mod bridge;
 #[path = "../common/bridged.rs"]
 mod bridged;
+mod busy_database;
 #[path = "../common/captured.rs"]
 mod captured;
 mod cdc;

@@ -136,6 +136,8 @@ async fn read_rows(
     facts: &Sender<Fact>,
 ) -> Result<BTreeMap<String, SystemTime>> {
     let tx = database::session::begin(client).await?;
+    outbox::internal::require_all_rows(tx.client()).await?;
+
     let has_history = "select where has_table_privilege(to_regclass('outbox_migrations'), 'select')";
     let installed_at: Option<SystemTime> = match tx.query_opt(has_history, &[]).await? {
         Some(_) => tx.query_one(INSTALLED_AT, &[]).await?.try_get(0)?,

@@ -1,0 +1,1 @@
+alter table outbox_control drop column maintenance, drop column overdue, drop column overdue_at;

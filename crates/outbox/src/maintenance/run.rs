@@ -1,0 +1,163 @@
+//! The state of one run of partition maintenance, which decides whether and how long each step waits for its locks.
+
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use tokio_postgres::{
+    Client, Error as DbError, Transaction,
+    error::{Severity, SqlState},
+};
+
+use super::{
+    LockPolicy, MaintenanceOptions, MaintenanceReport, begin_with_timeouts, clock, contention,
+    daily_partitions,
+    history::{Cause, History, Obstacle, Waits},
+    overdue, partition_name,
+};
+use crate::{Error, admin::holders::lasting_holder};
+
+pub(super) struct Run {
+    pub(super) options: MaintenanceOptions,
+    pub(super) started_at: OffsetDateTime,
+    pub(super) report: MaintenanceReport,
+    pub(super) history: History,
+    /// Whether this run has moved rows to unattached tables. Their attach then gets the longest wait.
+    pub(super) has_hidden_rows: bool,
+    /// The history before this run, or `None` if the outbox cannot store one.
+    stored: Option<History>,
+    waits: Waits,
+    lock_wait: Duration,
+    locking: Locking,
+}
+
+enum Locking {
+    Allowed,
+    OutsideHour,
+    /// Each further attempt would block the writers again, and fail for the same reason.
+    Failed(Obstacle),
+}
+
+impl Run {
+    pub(super) async fn start(
+        client: &Client,
+        options: MaintenanceOptions,
+        policy: LockPolicy,
+    ) -> Result<Self, Error> {
+        let now = clock(client).await?;
+        let attached = daily_partitions(client).await?;
+        let stored = History::load(client).await?;
+        let mut history = stored.clone().unwrap_or_default();
+
+        // The chosen hour is the day's only chance, so all its work counts as overdue.
+        let is_chosen_hour = policy.utc_hour == Some(now.hour());
+        let is_overdue =
+            is_chosen_hour || !overdue::find(&history, &attached, options.retention, now).is_empty();
+        let waits =
+            Waits { usual: options.lock_timeout, longest: policy.max_timeout.max(options.lock_timeout) };
+        let lock_wait = if is_overdue { history.next_wait(waits, now) } else { waits.usual };
+
+        let may_lock =
+            policy.utc_hour.is_none() || is_chosen_hour || !attached.contains(&partition_name(now.date()));
+        if may_lock {
+            history.obstacles.clear();
+        }
+        history.retained_since.retain(|table, _| attached.contains(table));
+
+        Ok(Self {
+            options,
+            started_at: now,
+            report: MaintenanceReport::default(),
+            history,
+            has_hidden_rows: false,
+            stored,
+            waits,
+            lock_wait,
+            locking: if may_lock { Locking::Allowed } else { Locking::OutsideHour },
+        })
+    }
+
+    pub(super) async fn finish(mut self, client: &Client) -> Result<MaintenanceReport, Error> {
+        let has_succeeded = !self.report.made.is_empty() || !self.report.pruned.is_empty();
+        if has_succeeded && self.may_lock() {
+            self.history.timeout = None;
+        }
+
+        if self.stored.is_some_and(|stored| stored != self.history) {
+            self.history.store(client).await?;
+        }
+        Ok(self.report)
+    }
+
+    pub(super) fn may_lock(&self) -> bool {
+        matches!(self.locking, Locking::Allowed)
+    }
+
+    /// Begins a transaction, and runs the statements `locks` in it. Returns `None` if the work on `table` has to wait
+    /// for a later run.
+    pub(super) async fn lock<'c>(
+        &mut self,
+        client: &'c mut Client,
+        table: &str,
+        locks: &str,
+    ) -> Result<Option<Transaction<'c>>, DbError> {
+        match &self.locking {
+            Locking::Allowed => {}
+            Locking::OutsideHour => return Ok(None),
+            Locking::Failed(obstacle) => {
+                self.history.obstacles.insert(table.to_owned(), obstacle.clone());
+                return Ok(None);
+            }
+        }
+
+        // A long wait blocks the writers, so first check without a lock that it could succeed.
+        let longest = self.waits.longest;
+        let wait = if self.has_hidden_rows { longest } else { self.lock_wait };
+        if wait > self.waits.usual
+            && let Some(holder) = lasting_holder(client, longest).await?
+        {
+            let reason = format!("{holder} has used the outbox for over {} ms", longest.as_millis());
+            self.stop_locking(table, Cause::LongTransaction, reason);
+            return Ok(None);
+        }
+
+        let statement_timeout = self.options.statement_timeout;
+        let tx = begin_with_timeouts(client, wait, wait + statement_timeout).await?;
+        match tx.batch_execute(locks).await {
+            Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                let cause = self.history.record_timeout(wait, self.waits, self.started_at);
+                self.stop_locking(table, cause, "lock timeout".to_owned());
+                return Ok(None);
+            }
+            locked => locked?,
+        }
+
+        tx.batch_execute(&format!("set local statement_timeout = {}", statement_timeout.as_millis())).await?;
+        Ok(Some(tx))
+    }
+
+    fn stop_locking(&mut self, table: &str, cause: Cause, reason: String) {
+        self.postpone(table, cause, reason.clone());
+        self.locking = Locking::Failed(Obstacle { cause, reason });
+    }
+
+    pub(super) fn postpone(&mut self, table: &str, cause: Cause, reason: String) {
+        self.report.left.push((table.to_owned(), reason.clone()));
+        self.history.obstacles.insert(table.to_owned(), Obstacle { cause, reason });
+    }
+
+    /// Unwraps the `result` of a step on `table`. If Postgres rejected the step's statement, records the step as
+    /// postponed and returns `None`, so that the run continues.
+    pub(super) fn ok_or_postpone<T>(
+        &mut self,
+        table: &str,
+        result: Result<T, DbError>,
+    ) -> Result<Option<T>, DbError> {
+        let Err(error) = result else { return result.map(Some) };
+        let refusal = error.as_db_error().filter(|server| server.parsed_severity() == Some(Severity::Error));
+        let reason = contention(&error).or(refusal.map(|server| server.message()));
+        let Some(reason) = reason else { return Err(error) };
+
+        self.postpone(table, Cause::Error, reason.to_owned());
+        Ok(None)
+    }
+}
