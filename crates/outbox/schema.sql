@@ -174,7 +174,9 @@ create table if not exists outbox_stream (
     swept_lsn    pg_lsn  null,
     swept_epochs bigint  not null default 0,
     -- The slot and the position of connector mode (src/connector/state.rs). Null in the other modes.
-    connector    jsonb   null
+    connector    jsonb   null,
+    -- Connector mode's gaps that no operator has accepted.
+    gaps         jsonb   not null default '[]'
 );
 
 -- A function must use the tables of its own schema, also after that schema is renamed or copied. PL/pgSQL resolves

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Upgrades the shop and a receiver on a temporary Postgres and Kafka. Build the current binaries first.
+# Upgrades the shop, a receiver and a connector on a temporary Postgres and Kafka. Build the current binaries first.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=dev/compat/baseline.sh
@@ -11,7 +11,7 @@ build_baseline
     python3 dev/compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"
 
 # Version 1.2.0 has no waiting events, so its upgrade has other steps.
-receiver_tests=dev/system-tests/upgrade/test_receiver_upgrade.py
-[[ $BASELINE != 44ceb01* ]] || receiver_tests=dev/system-tests/upgrade/test_receiver_1_2.py
+tests=(dev/system-tests/upgrade/test_{receiver,connector}_upgrade.py)
+[[ $BASELINE != 44ceb01* ]] || tests=(dev/system-tests/upgrade/test_receiver_1_2.py)
 BREW_BIN=$current BREW_BASELINE_BIN=$BASELINE_BIN "$current/brew" local run --profile compat --fast -- \
-    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. "$receiver_tests" --logs="$WORK/logs/receiver"
+    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. "${tests[@]}" --logs="$WORK/logs/receiver"

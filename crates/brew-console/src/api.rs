@@ -40,7 +40,8 @@ pub(crate) async fn document() -> impl IntoResponse {
 pub(crate) struct Outbox {
     name: String,
     /// `up to date` and `catching up` are healthy. The other states are `unreachable`, `broken bridge`,
-    /// `stopped stream`, `schema drift`, `paused`, `no publisher`, `behind`, `failed rows` and `publisher unknown`.
+    /// `stopped stream`, `gap`, `schema drift`, `paused`, `no publisher`, `behind`, `overdue timers`, `failed rows`,
+    /// `overdue partitions` and `publisher unknown`.
     state: &'static str,
     status: Option<Backlog>,
     error: Option<String>,

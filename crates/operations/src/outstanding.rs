@@ -278,7 +278,7 @@ impl<'a> Outstanding<'a> {
         let idle_seconds = self.idle.as_ref().map(|idle| idle.since.elapsed().as_secs_f64());
         if let Some(stream) = connector::status(&client).await? {
             if let Some(problem) = &stream.problem {
-                obstacles.push(Obstacle::lasting(format!("{name}: the stream has stopped: {problem}")));
+                obstacles.push(Obstacle::lasting(format!("{name}: {}: {problem}", stream.label())));
             } else if idle_seconds.is_none_or(|idle| stream.lag_seconds >= idle) {
                 obstacles.push(Obstacle::passing(format!(
                     "{name}: the stream is {:.0} s behind",

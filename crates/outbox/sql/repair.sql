@@ -68,7 +68,9 @@ begin
             add column if not exists overdue jsonb null,
             add column if not exists overdue_at timestamptz null;
         alter table if exists outbox_shard alter streamed drop not null;
-        alter table if exists outbox_stream add column if not exists connector jsonb null;
+        alter table if exists outbox_stream
+            add column if not exists connector jsonb null,
+            add column if not exists gaps jsonb not null default '[]';
         alter table if exists outbox_decisions
             add column if not exists detail text null,
             drop constraint if exists outbox_decisions_action,

@@ -1,27 +1,33 @@
-//! Reports changes to an outbox's schema or bridges that can stop or misdirect events. They do not affect readiness,
-//! because the relay may still be publishing, and a restart would repair nothing.
+//! Reports changes to an outbox's schema or bridges that can stop or misdirect events, and a connector's gaps. They do
+//! not affect readiness, because the relay may still be publishing, and a restart would repair nothing.
 
 use std::{convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
-use outbox::internal::{Drift, drift, drift_interval};
+use outbox::internal::{Drift, connector, drift, drift_interval};
 use telemetry::{catalogue, metrics};
 
 use crate::Config;
 
-/// Checks for drift periodically. Logs each problem when it appears, and keeps the gauge up to date.
+#[derive(Default)]
+pub(crate) struct Found {
+    drift: Vec<Drift>,
+    gaps: usize,
+}
+
+/// Checks for drift periodically. Logs each problem when it appears, and keeps the gauges up to date.
 pub(crate) async fn watch(setup: &Config) -> Infallible {
     let source = &setup.source.name;
     let mut known = Vec::new();
     loop {
         tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
-        match problems(setup).await {
+        match Box::pin(problems(setup)).await {
             Ok(found) => {
-                for problem in found.iter().filter(|problem| !known.contains(*problem)) {
+                for problem in found.drift.iter().filter(|problem| !known.contains(*problem)) {
                     tracing::error!(source, fix = problem.fix, "schema drift: {problem}");
                 }
-                record(setup, found.len());
-                known = found;
+                record(setup, &found);
+                known = found.drift;
             }
             Err(error) => {
                 tracing::warn!(source, error = telemetry::chain(&error), "failed to check for schema drift")
@@ -31,15 +37,23 @@ pub(crate) async fn watch(setup: &Config) -> Infallible {
     }
 }
 
-async fn problems(setup: &Config) -> Result<Vec<Drift>, outbox::Error> {
+async fn problems(setup: &Config) -> Result<Found, outbox::Error> {
     let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
-    let mut found = drift(&borrowed.client).await?;
+    let mut found = Found { drift: drift(&borrowed.client).await?, gaps: 0 };
+    if setup.connector.is_some() {
+        found.gaps = connector::status(&borrowed.client).await?.map_or(0, |stream| stream.gaps.len());
+    }
     borrowed.give_back();
-    found.retain(|drift| !drift.is_harmless);
+
+    found.drift.retain(|drift| !drift.is_harmless);
     Ok(found)
 }
 
-pub(crate) fn record(setup: &Config, problems: usize) {
+pub(crate) fn record(setup: &Config, found: &Found) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
-    metrics::gauge(&catalogue::OUTBOX_DRIFT).record(problems as f64, &label);
+    if setup.connector.is_some() {
+        metrics::gauge(&catalogue::OUTBOX_GAPS).record(found.gaps as f64, &label);
+    }
+    // Gaps count as drift too, because the alert rules of version 1.3.0 have no rule for them.
+    metrics::gauge(&catalogue::OUTBOX_DRIFT).record((found.drift.len() + found.gaps) as f64, &label);
 }

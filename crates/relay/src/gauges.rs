@@ -138,9 +138,9 @@ async fn check_stream(setup: &Config, client: &tokio_postgres::Client) -> Result
     let Some(status) = Box::pin(outbox::internal::connector::status(client)).await? else { return Ok(0.0) };
     let part = format!("slot of {}", setup.source.name);
     match &status.problem {
-        Some(problem) => setup.health.not_ready(part, problem),
-        None if status.is_late() => setup.health.not_ready(part, "the stream is over a minute behind"),
-        None => setup.health.ready(part),
+        Some(problem) if status.is_stopped => setup.health.not_ready(part, problem),
+        _ if status.is_late() => setup.health.not_ready(part, "the stream is over a minute behind"),
+        _ => setup.health.ready(part),
     }
     let gauges = StreamGauges::new(&setup.source.name);
     gauges.lag_bytes.record(status.lag_bytes as f64, &gauges.label);
@@ -153,7 +153,7 @@ async fn check_stream(setup: &Config, client: &tokio_postgres::Client) -> Result
 pub(crate) fn clear(setup: &Config) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());
-    crate::drift::record(setup, 0);
+    crate::drift::record(setup, &crate::drift::Found::default());
     crate::timers::clear(setup);
 }
 

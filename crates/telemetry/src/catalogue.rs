@@ -312,6 +312,12 @@ pub const OUTBOX_OVERDUE: Metric = gauge(
     "Tomorrow's partition if it is missing, and the partitions that should have been dropped over a day ago.",
     &["source", "work", "cause"],
 );
+/// A connector's gaps.
+pub const OUTBOX_GAPS: Metric = gauge(
+    "brew_outbox_gaps",
+    "In connector mode, the causes for which the slot may have missed events, until an operator accepts them.",
+    &["source"],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -340,6 +346,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         GROUP_MISSING,
         OUTBOX_TIMER_LATENESS,
         OUTBOX_OVERDUE,
+        OUTBOX_GAPS,
     ])
 }
 

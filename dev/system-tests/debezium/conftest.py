@@ -15,8 +15,8 @@ from harness.processes import Supervisor
 
 from .servers import Addresses, Postgres, start_shared_servers
 
-ROW = "{cell:<52} {result:<7} {debezium:<19} {brew:<19} {note}"
-HEADINGS = {"cell": "Cell", "result": "Result", "debezium": "Debezium", "brew": "Brew", "note": "Exception"}
+ROW = "{cell:<52} {result:<7} {debezium:<19} {brew}"
+HEADINGS = {"cell": "Cell", "result": "Result", "debezium": "Debezium", "brew": "Brew"}
 
 
 @cache

@@ -30,12 +30,11 @@ PREFIX_LIST = "public.outbox.*"
 
 
 @dataclass
-class Stop:
-    """An exception to the rule: Brew stops although Debezium delivers every event."""
+class Alarm:
+    """Brew reports a gap although no event is missing, because the catalog cannot prove that."""
 
-    prevented_loss: str
-    # SQL that an operator runs before `accept-gap`.
-    repair: str = ""
+    # The options that `accept-gap` needs.
+    options: str = ""
     needs_include_list: bool = False
     modes: tuple[str, ...] = MODES
 
@@ -48,7 +47,7 @@ class Scenario:
     via_root: bool = False
     options: dict[str, str] = field(default_factory=dict)
     modes: tuple[str, ...] = MODES
-    stop: Stop | None = None
+    alarm: Alarm | None = None
     # Brew must deliver every event unattended, even if Debezium does not.
     must_deliver: bool = False
     allows_duplicates: bool = True
@@ -163,12 +162,7 @@ SCENARIOS = {
     "backup-with-prefix": Scenario(
         ["create table outbox_backup as select * from outbox"],
         include_list=PREFIX_LIST,
-        stop=Stop(
-            "events in a table that the include list matches and the publication omits",
-            repair="drop table outbox_backup",
-            needs_include_list=True,
-            modes=NAMED_TABLES,
-        ),
+        alarm=Alarm("--table public.outbox_backup", needs_include_list=True, modes=NAMED_TABLES),
     ),
     "swap": Scenario([CREATE_SUCCESSOR, swap, catch_up, "drop table outbox_old"], include_list=PREFIX_LIST),
     "swap-while-killed": Scenario([kill, CREATE_SUCCESSOR, swap, start]),
@@ -184,7 +178,7 @@ SCENARIOS = {
     "pg-repack": Scenario(
         [repack], schema=f"create extension pg_repack; {TABLE}", must_deliver=True, allows_duplicates=False
     ),
-    "publication-owner": Scenario([change_owner]),
+    "publication-owner": Scenario([change_owner], alarm=Alarm()),
     "publication-tables": Scenario(
         [
             "create table customers as select 1 as id",
@@ -195,23 +189,16 @@ SCENARIOS = {
         ],
         modes=NAMED_TABLES,
     ),
-    "publication-options": Scenario(
-        [PUBLISH_INSERTS],
-        stop=Stop("events from a period without `insert`, as in publication-without-inserts"),
-    ),
+    "publication-options": Scenario([PUBLISH_INSERTS], alarm=Alarm()),
     "publication-without-inserts": Scenario(
         ["alter publication events set (publish = 'update')", PUBLISH_INSERTS]
     ),
     "publication-recreated": Scenario(
         ["drop publication events; create publication events for table outbox"],
         modes=NAMED_TABLES,
-        stop=Stop("events that the old publication omitted after the last check"),
+        alarm=Alarm(),
     ),
-    "publication-entry-replaced": Scenario(
-        [f"{DROP_ENTRY}; {ADD_ENTRY}"],
-        modes=NAMED_TABLES,
-        stop=Stop("events from a period without the entry, as in publication-without-entry"),
-    ),
+    "publication-entry-replaced": Scenario([f"{DROP_ENTRY}; {ADD_ENTRY}"], modes=NAMED_TABLES, alarm=Alarm()),
     "publication-without-entry": Scenario([DROP_ENTRY, ADD_ENTRY], modes=NAMED_TABLES),
     "route-created-by-broker": Scenario([change_route]),
     "route-created-by-connector": Scenario(

@@ -47,6 +47,7 @@ class Outcome:
     duplicates: int
     is_ordered: bool
     stop_cause: str
+    has_alarm: bool
 
     @property
     def is_unattended_success(self) -> bool:
@@ -55,7 +56,8 @@ class Outcome:
     def __str__(self) -> str:
         stopped = " stopped" if self.stop_cause else ""
         reordered = "" if self.is_ordered else " reordered"
-        return f"{self.delivered}/{self.written} +{self.duplicates}{stopped}{reordered}"
+        alarm = " alarm" if self.has_alarm else ""
+        return f"{self.delivered}/{self.written} +{self.duplicates}{stopped}{alarm}{reordered}"
 
 
 class Side(Installation):
@@ -93,6 +95,9 @@ class Side(Installation):
     def stop_cause(self) -> str:
         """Returns why the relay needs an operator, or an empty string."""
 
+    def has_alarm(self) -> bool:
+        return False
+
     def catch_up(self) -> None:
         """Waits for the latest event of each key, or for a stop. An earlier event is then delivered or lost."""
         latest = [events[-1] for events in by_key(self.writer.events.copy())]
@@ -109,6 +114,7 @@ class Side(Installation):
             duplicates=len(received) - len(set(received)),
             is_ordered=all(numbers == sorted(numbers) for numbers in sequences),
             stop_cause=self.stop_cause(),
+            has_alarm=self.has_alarm(),
         )
 
     def topic_settings(self) -> dict[str, object]:
@@ -203,7 +209,11 @@ class Brew(Side):
     def stop_cause(self) -> str:
         assert self.publisher.child.poll() is None, self.publisher.log_file.read_text()
         readiness = admin_page(self.publisher, "/readyz")
-        return readiness if ACCEPT_GAP in readiness else ""
+        # The check `slot` also fails while the publication delivers nothing, which does not stop the leader.
+        return "".join(line for line in readiness.splitlines() if "stream of" in line and ACCEPT_GAP in line)
+
+    def has_alarm(self) -> bool:
+        return bool(json.loads(self.run("brewctl outbox status --json"))[0]["stream"]["gaps"])
 
     def catch_up(self) -> None:
         """Also waits for a gap check, which comes after sending and before confirming."""
@@ -213,6 +223,5 @@ class Brew(Side):
         is_confirmed = f"select confirmed_flush_lsn >= '{position}' {SLOT}"
         until("Brew to confirm or to stop", lambda: self.sql(is_confirmed) or self.stop_cause())
 
-    def accept_gap(self) -> None:
-        self.run(f"{ACCEPT_GAP} --why comparison")
-        until("Brew to continue", lambda: not self.stop_cause())
+    def accept_gap(self, options: str) -> None:
+        self.run(f"{ACCEPT_GAP} {options} --why comparison")

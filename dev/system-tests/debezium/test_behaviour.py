@@ -1,4 +1,7 @@
-"""Wherever Debezium delivers every event unattended, Brew does too, in order per key."""
+"""Wherever Debezium delivers every event unattended, Brew does too, in order per key.
+
+Wherever Brew misses an event, it raises the alarm.
+"""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +12,7 @@ import pytest
 
 from harness.installation import until
 
-from .scenarios import SCENARIOS, Scenario, Step, Stop
+from .scenarios import SCENARIOS, Alarm, Scenario, Step
 from .servers import Addresses, Postgres
 from .sides import ACCEPT_GAP, Brew, Debezium, Outcome, Side
 
@@ -30,10 +33,10 @@ class Cell:
             options["table.include.list"] = self.scenario.include_list
         return options
 
-    def expected_stop(self) -> Stop | None:
-        stop = self.scenario.stop
-        if stop and self.mode in stop.modes and (self.has_include_list or not stop.needs_include_list):
-            return stop
+    def expected_alarm(self) -> Alarm | None:
+        alarm = self.scenario.alarm
+        if alarm and self.mode in alarm.modes and (self.has_include_list or not alarm.needs_include_list):
+            return alarm
         return None
 
 
@@ -70,19 +73,18 @@ def test_behaviour(
 
         assert outcome.is_ordered, brew.reader.events
         assert cell.scenario.allows_duplicates or not outcome.duplicates
-        if stop := cell.expected_stop():
-            assert outcome.stop_cause, f"only a stop prevents the loss of {stop.prevented_loss}"
-            recovered = recover(brew, stop.repair)
-            record_property("note", f"{recovered} after accept-gap; protects {stop.prevented_loss}")
-            assert recovered.is_unattended_success and recovered.is_ordered, recovered.stop_cause
-        elif baseline.is_unattended_success or cell.scenario.must_deliver:
-            assert outcome.is_unattended_success, outcome.stop_cause
+        assert not outcome.stop_cause
+        if baseline.is_unattended_success or cell.scenario.must_deliver:
+            assert outcome.is_unattended_success
             assert brew.topic_settings() == debezium.topic_settings()
-        else:
-            assert outcome.is_unattended_success or outcome.stop_cause, "Brew lost events silently"
+            assert outcome.has_alarm == bool(cell.expected_alarm())
+        assert outcome.is_unattended_success or outcome.has_alarm, "Brew lost events silently"
 
-        if outcome.stop_cause:
+        if outcome.has_alarm:
             assert ACCEPT_GAP in brew.publisher.log_file.read_text()
+            accepted = accept_while_writing(brew, cell.expected_alarm() or Alarm())
+            assert accepted.is_ordered and not accepted.has_alarm
+            assert accepted.written - accepted.delivered == outcome.written - outcome.delivered
 
 
 def start_relays(cell: Cell, debezium: Debezium, brew: Brew) -> None:
@@ -117,11 +119,9 @@ def run_steps(side: Side, steps: list[Step]) -> Outcome:
     return side.outcome()
 
 
-def recover(brew: Brew, repair: str) -> Outcome:
+def accept_while_writing(brew: Brew, alarm: Alarm) -> Outcome:
     with brew.writer.running():
-        if repair:
-            brew.sql(repair)
-        brew.accept_gap()
+        brew.accept_gap(alarm.options)
         brew.writer.await_every_key()
 
     brew.catch_up()

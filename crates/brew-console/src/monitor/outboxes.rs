@@ -106,6 +106,7 @@ pub(crate) enum State {
     Unreachable,
     BrokenBridge,
     StoppedStream,
+    Gap,
     Drift,
     Paused,
     NoPublisher,
@@ -124,6 +125,7 @@ impl State {
             Self::Unreachable => "unreachable",
             Self::BrokenBridge => "broken bridge",
             Self::StoppedStream => "stopped stream",
+            Self::Gap => "gap",
             Self::Drift => "schema drift",
             Self::Paused => "paused",
             Self::NoPublisher => "no publisher",
@@ -147,7 +149,8 @@ impl Outbox {
         let Ok(backlog) = &self.backlog else { return State::Unreachable };
         let conditions = [
             (backlog.bridges.iter().any(|bridge| bridge.problem.is_some()), State::BrokenBridge),
-            (backlog.stream.as_ref().is_some_and(|stream| stream.problem.is_some()), State::StoppedStream),
+            (backlog.stream.as_ref().is_some_and(|stream| stream.is_stopped), State::StoppedStream),
+            (backlog.stream.as_ref().is_some_and(|stream| stream.problem.is_some()), State::Gap),
             (backlog.drift.has_problem, State::Drift),
             (backlog.paused, State::Paused),
             (backlog.sees_replicas && backlog.replicas.is_empty(), State::NoPublisher),

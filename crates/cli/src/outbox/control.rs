@@ -4,7 +4,8 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use cli_common::output::{line, note};
+use cli_common::output::{line, note, printable};
+use outbox::internal::connector::{self, Acceptance, Skip};
 
 use super::OutboxSelector;
 use crate::attribution::Attribution;
@@ -28,13 +29,40 @@ pub(super) async fn pause(paused: bool, change: &Change) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn accept_gap(from_now: bool, change: &Change) -> anyhow::Result<ExitCode> {
-    change.attribution.require_reason(false)?;
-    let client = change.selector.open().await?;
+#[derive(Args)]
+pub(crate) struct AcceptGap {
+    /// Also discard all unread events of the slot.
+    #[arg(long)]
+    from_now: bool,
+    /// Also skip the WAL that Postgres cannot decode, because the publication did not exist. This can include events
+    /// that overlap the end of that period, or that lie between two such periods.
+    #[arg(long, conflicts_with = "from_now")]
+    skip_unreadable: bool,
+    /// A captured table that stays outside the publication, as `doctor` names it. Its rows are never published.
+    #[arg(long = "table", value_name = "TABLE")]
+    tables: Vec<String>,
+    #[command(flatten)]
+    change: Change,
+}
+
+pub(super) async fn accept_gap(args: &AcceptGap) -> anyhow::Result<ExitCode> {
+    let Change { selector, attribution } = &args.change;
+    attribution.require_reason(false)?;
+    let skip = match args {
+        AcceptGap { from_now: true, .. } => Skip::Everything,
+        AcceptGap { skip_unreadable: true, .. } => Skip::Unreadable,
+        _ => Skip::Nothing,
+    };
+
+    let database = selector.one().await?;
+    let mut client = database.open().await?;
     ::outbox::internal::limit_silence(&client, MAX_SILENCE).await?;
-    match ::outbox::internal::connector::accept_gap(&client, from_now, change.attribution.decider()).await? {
-        Some(gap) => line(format_args!("accepted: {gap}")),
-        None => line("the stream has no gap"),
+    let acceptance = Acceptance { skip, tables: &args.tables, decider: attribution.decider() };
+    let gaps = connector::accept_gap(&mut client, &database.url, acceptance).await?;
+
+    gaps.iter().for_each(|gap| line(format_args!("accepted: {}", printable(gap))));
+    if gaps.is_empty() {
+        line("the stream has no gap");
     }
     Ok(ExitCode::SUCCESS)
 }

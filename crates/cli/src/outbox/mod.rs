@@ -104,17 +104,12 @@ pub(crate) enum Command {
     Pause(control::Change),
     /// Resume publishing.
     Resume(control::Change),
-    /// Let connector mode continue after it has stopped because its slot may have missed events.
+    /// Accept that connector mode's slot may have missed events, which ends the alert.
     ///
-    /// The stream continues with the events that the slot still has. A missing or lost slot is created again, and
-    /// starts now. The missed events are not published, so insert them again. The login needs REPLICATION.
-    AcceptGap {
-        /// Also discard all unread events of the slot. Use this only if Postgres cannot decode them.
-        #[arg(long)]
-        from_now: bool,
-        #[command(flatten)]
-        change: control::Change,
-    },
+    /// The publishers can keep running. A stopped stream continues with the events that the slot still has. A missing
+    /// or lost slot is created again, and starts now. The missed events are not published, so insert them again. The
+    /// login needs REPLICATION.
+    AcceptGap(control::AcceptGap),
     /// Allow binary payloads and tombstones. Upgrade every publisher first.
     ///
     /// A publisher of the first release, or Debezium, would wrongly send a binary payload or a tombstone as JSON.
@@ -294,7 +289,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Find(args) => find::run(args).await,
         Command::Pause(change) => control::pause(true, &change).await,
         Command::Resume(change) => control::pause(false, &change).await,
-        Command::AcceptGap { from_now, change } => control::accept_gap(from_now, &change).await,
+        Command::AcceptGap(args) => control::accept_gap(&args).await,
         Command::EnableBinary(change) => control::enable_binary(&change).await,
         Command::PruneAdopted(change) => control::prune_adopted(&change).await,
         Command::Rename { name, change } => control::rename(&name, &change).await,

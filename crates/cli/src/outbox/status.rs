@@ -178,10 +178,11 @@ fn show_streams(all: &[OutboxStatus], details: &[Details]) {
         let Some(stream) = stream else { continue };
         let lag = format!("{:.0} s", stream.lag_seconds);
         let retained = format!("{} MB", stream.retained_wal_bytes / 1_000_000);
-        let state = stream
-            .problem
-            .as_ref()
-            .map_or(stream.label().to_owned(), |problem| format!("STOPPED: {problem}"));
+        let state = match &stream.problem {
+            Some(problem) if stream.is_stopped => format!("STOPPED: {problem}"),
+            Some(problem) => format!("GAP: {problem}"),
+            None => stream.label().to_owned(),
+        };
         table.add_row([service, &stream.slot, &lag, &retained, &state].map(|cell| printable(cell)));
     }
     if !table.is_empty() {

@@ -61,17 +61,6 @@ impl Definition {
     }
 }
 
-/// Returns `None` if the server withholds the function that counts them. An error would also block `accept-gap`.
-pub(super) async fn publication_versions(client: &Client, id: u32) -> Result<Option<i64>, Error> {
-    let can_count = "select where has_function_privilege(to_regprocedure('currtid2(text, tid)'), 'execute')";
-    if client.query_typed(can_count, &[]).await?.is_empty() {
-        return Ok(None);
-    }
-
-    let sql = include_str!("../../sql/connector/publication_versions.sql");
-    Ok(client.query_typed_one(sql, &[(&id, Type::OID)]).await?.try_get(0)?)
-}
-
 fn is_captured_sql() -> String {
     include_str!("../../sql/connector/is_captured.sql").replace(":own_tables", &table_names().join("|"))
 }

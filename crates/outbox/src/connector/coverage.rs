@@ -3,19 +3,12 @@
 //! A **leaf** is a table or partition that stores rows. An **entry** is a catalog row that puts it in the publication.
 //! A catalog row is **settled** if it is older than all unread WAL.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::not_ready;
-use crate::Error;
-
-/// A new owner leaves at least two versions of the publication's row. An undone change adds two more, and the slot
-/// keeps them from being vacuumed.
-const VERSIONS_WITHOUT_UNDONE_CHANGE: RangeInclusive<i64> = 2..=3;
+use crate::{Error, install::drift::shell_word};
 
 /// The result of `catalog.sql`.
 #[derive(Deserialize)]
@@ -29,9 +22,6 @@ pub(super) struct Catalog {
     pub(super) has_inserts: bool,
     is_settled: bool,
     pub(super) leaves: Vec<Leaf>,
-    /// The number of versions of the publication's row. It is read only for a new owner with the same options.
-    #[serde(skip)]
-    pub(super) row_versions: Option<i64>,
 }
 
 /// Only the name is set if the publication does not exist.
@@ -74,7 +64,7 @@ enum Timing {
     WithName,
 }
 
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Deserialize)]
 enum Omission {
     Unlogged,
     Unpublished,
@@ -86,6 +76,21 @@ pub(super) struct Cause {
     pub(super) what: String,
     /// What an operator must do before accepting the gap.
     pub(super) fix: Option<String>,
+}
+
+/// The result of [`Coverage::check`].
+pub(super) struct Checked {
+    pub(super) coverage: Coverage,
+    pub(super) causes: Vec<Cause>,
+}
+
+/// The leaves that may stay outside the publication from now on.
+#[derive(Clone, Copy)]
+pub(super) enum Ignorable<'a> {
+    /// Those that are not known to get events. At a takeover, the connector did not get their rows either.
+    Unexpected,
+    /// Those with one of these names, or whose root has one.
+    Named(&'a [String]),
 }
 
 /// What the last check found. The keys are OIDs, unless they are names.
@@ -108,47 +113,52 @@ impl Coverage {
         (name != catalog.publication.name && !catalog.is_settled).then_some(name)
     }
 
-    /// Returns the publication's OID, if it has a new owner and the same options.
-    pub(super) fn reassigned_publication(&self, catalog: &Catalog) -> Option<u32> {
-        let old = &self.publication;
-        let new = &catalog.publication;
-        new.id.filter(|_| old.id == new.id && old.options == new.options && old.owner != new.owner)
-    }
-
-    /// Returns the coverage of `catalog`, unless a row can be missing.
-    pub(super) fn check(&self, catalog: &Catalog) -> Result<Self, Cause> {
-        catalog.require_inserts()?;
-        let old = &self.publication;
-        let new = &catalog.publication;
-        let has_only_new_owner =
-            catalog.row_versions.is_some_and(|count| VERSIONS_WITHOUT_UNDONE_CHANGE.contains(&count));
-        if old != new && !has_only_new_owner && !catalog.is_settled {
-            return Err(format!("the publication {} has changed", new.name).into());
-        }
-
+    /// Returns the coverage of `catalog`, and the reasons why rows can be missing. Fails if the slot has rows that
+    /// reading on would discard.
+    pub(super) fn check(&self, catalog: &Catalog) -> Result<Checked, Cause> {
         let next = self.follow(catalog);
-        for leaf in self.active_leaves(&next, catalog) {
-            catalog.require_delivery(leaf)?;
-        }
+
+        let mut causes = Vec::new();
         for leaf in catalog.leaves.iter().filter(|leaf| !next.ignored.contains_key(&leaf.id)) {
-            if !self.has_always_delivered(leaf, &next) {
-                return Err(format!("the publication's entry for the table {} has changed", leaf.name).into());
+            match leaf.require_delivery() {
+                Err(cause) if self.is_active(leaf) && leaf.omission == Some(Omission::Unlisted) => {
+                    return Err(cause);
+                }
+                Err(cause) if self.is_active(leaf) => causes.push(cause),
+                _ if self.has_always_delivered(leaf, &next) => {}
+                _ => causes.push(leaf.changed_entry()),
             }
         }
-        Ok(next.without_returned(self))
+
+        // A cause that concerns the whole publication explains those of its leaves.
+        if let Err(cause) = catalog.require_inserts() {
+            causes = vec![cause];
+        } else if self.publication != catalog.publication && !catalog.is_settled {
+            causes.retain(|cause| cause.fix.is_some());
+            causes.insert(0, catalog.changed_publication());
+        }
+
+        // The previous publication may still deliver the rows that this one omits.
+        if self.publication.name != catalog.publication.name && !causes.is_empty() {
+            return Err(causes.remove(0));
+        }
+        Ok(Checked { coverage: next.without_returned(self), causes })
     }
 
     /// Returns the coverage of `catalog`, whatever was missed so far. Fails if events would still be missed.
-    pub(super) fn accept(&self, catalog: &Catalog) -> Result<Self, Error> {
-        catalog.require_inserts()?;
-        catalog.require_tables()?;
+    pub(super) fn accept(&self, catalog: &Catalog, ignorable: Ignorable<'_>) -> Result<Self, Error> {
+        catalog.require_flow()?;
 
         let mut next = self.follow(catalog);
-        for leaf in self.active_leaves(&next, catalog) {
-            if next.expects_events(leaf) {
-                catalog.require_delivery(leaf)?;
-            } else {
+        for leaf in catalog.leaves.iter().filter(|leaf| self.is_active(leaf)) {
+            let may_ignore = match ignorable {
+                Ignorable::Unexpected => !next.expects_events(leaf),
+                Ignorable::Named(names) => names.contains(&leaf.name) || names.contains(&leaf.root_name),
+            };
+            if may_ignore && !leaf.is_delivered() {
                 next.ignored.insert(leaf.id, leaf.root());
+            } else if !next.ignored.contains_key(&leaf.id) {
+                leaf.require_delivery()?;
             }
         }
         Ok(next.without_returned(self))
@@ -196,14 +206,16 @@ impl Coverage {
         self
     }
 
-    /// The leaves that can have had events since the last check.
-    fn active_leaves<'c>(&self, next: &Self, catalog: &'c Catalog) -> Vec<&'c Leaf> {
-        let is_used = |leaf: &&Leaf| !leaf.is_unused || self.delivered.contains_key(&leaf.id);
-        catalog.leaves.iter().filter(is_used).filter(|leaf| !next.ignored.contains_key(&leaf.id)).collect()
+    /// Whether `leaf` can have had events since the last check.
+    fn is_active(&self, leaf: &Leaf) -> bool {
+        !leaf.is_unused || self.delivered.contains_key(&leaf.id)
     }
 
     fn expects_events(&self, leaf: &Leaf) -> bool {
-        self.names.contains_key(&leaf.root_name) || self.delivers(leaf.root())
+        let root = leaf.root();
+        self.names.contains_key(&leaf.root_name)
+            || self.names.values().any(|named| *named == root)
+            || self.delivers(root)
     }
 
     fn has_always_delivered(&self, leaf: &Leaf, next: &Self) -> bool {
@@ -234,7 +246,7 @@ impl Coverage {
 
 impl Catalog {
     pub(super) fn at_takeover(&self) -> Result<Coverage, Error> {
-        Coverage::default().accept(self)
+        Coverage::default().accept(self, Ignorable::Unexpected)
     }
 
     /// The coverage for a state that has none, but whose publication is known to be unchanged.
@@ -248,20 +260,41 @@ impl Catalog {
         self.tables.iter().filter(|id| paths.contains(id)).copied().collect()
     }
 
-    /// Fails if no event could arrive.
+    /// Fails if no new event could arrive.
+    pub(super) fn require_flow(&self) -> Result<(), Error> {
+        self.require_inserts()?;
+        self.require_tables()
+    }
+
+    /// Fails unless a captured table is in the publication. The publication itself may be missing.
     pub(super) fn require_tables(&self) -> Result<(), Error> {
-        if self.tables.is_empty() {
-            return Err(not_ready(
-                "the connector captures no table",
-                "create it, or correct table.include.list",
-            ));
-        }
+        self.require_captured()?;
         match self.leaves.last() {
             Some(leaf) if self.has_inserts && !self.leaves.iter().any(Leaf::is_delivered) => {
-                Ok(self.require_delivery(leaf)?)
+                Ok(leaf.require_delivery()?)
             }
             _ => Ok(()),
         }
+    }
+
+    /// Fails if the stream would discard every row.
+    pub(super) fn require_captured(&self) -> Result<(), Error> {
+        match self.tables.is_empty() {
+            true => {
+                Err(not_ready("the connector captures no table", "create it, or correct table.include.list"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// The transaction id tells this change from an earlier one that an operator has already examined.
+    fn changed_publication(&self) -> Cause {
+        let Publication { name, version, .. } = &self.publication;
+        format!(
+            "the publication {name} has changed in transaction {}",
+            version.as_deref().unwrap_or_default()
+        )
+        .into()
     }
 
     fn require_inserts(&self) -> Result<(), Cause> {
@@ -273,14 +306,23 @@ impl Catalog {
             Some(_) => Ok(()),
         }
     }
+}
 
-    fn require_delivery(&self, leaf: &Leaf) -> Result<(), Cause> {
-        let removal = if leaf.path.len() > 1 { "detach it" } else { "add it to table.exclude.list" };
+impl Leaf {
+    fn changed_entry(&self) -> Cause {
+        let oids: Vec<u32> = self.entries.iter().map(|entry| entry.id).collect();
+        format!("the publication's entry for the table {} has changed to the OID {oids:?}", self.name).into()
+    }
+
+    fn require_delivery(&self) -> Result<(), Cause> {
+        let removal = if self.path.len() > 1 { "detach it" } else { "add it to table.exclude.list" };
         let cause = |what, fix| {
-            let fix = format!("{fix}, or {removal} if it gets no events");
-            Err(Cause::new(format!("the table {} {what}", leaf.name), &fix))
+            let name = shell_word(&self.name);
+            let fix =
+                format!("{fix}; if it gets no events, {removal}, or accept its gap with --table {name}");
+            Err(Cause::new(format!("the table {} {what}", self.name), &fix))
         };
-        match leaf.omission {
+        match self.omission {
             None => Ok(()),
             Some(Omission::Unlogged) => cause("writes no WAL", "make it a logged table"),
             Some(Omission::Unpublished) => cause("is not in the publication", "add it to the publication"),
@@ -290,9 +332,7 @@ impl Catalog {
             ),
         }
     }
-}
 
-impl Leaf {
     pub(super) fn is_delivered(&self) -> bool {
         self.omission.is_none()
     }

@@ -1,85 +1,129 @@
-//! An operator's decision to continue after a gap.
+//! An operator's decision to accept the gaps.
 
 use database::Decider;
 use tokio_postgres::{Client, error::SqlState, types::PgLsn};
 
 use super::{
     Progress,
+    coverage::Ignorable,
     leader::LOCK,
     not_ready,
     state::{FOREIGN_SLOT_FIX, State},
     takeover::progress_from,
+    unreadable::first_readable,
 };
 use crate::{
     CdcSetup, Error, SlotState,
     cdc::slot::{self, query_as_login},
+    connection::configure_session,
 };
 
-/// Lets a stopped stream continue, and records that decision. The stream keeps every event that the slot still has,
-/// unless `skips_unread` is set. A missing or lost slot is created again. Returns a description of the gap, or `None`
-/// if there is none.
+/// The unread WAL that the stream gives up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Skip {
+    Nothing,
+    /// The part at which Postgres has failed to decode it.
+    Unreadable,
+    Everything,
+}
+
+pub struct Acceptance<'a> {
+    pub skip: Skip,
+    /// The captured tables that may stay outside the publication.
+    pub tables: &'a [String],
+    pub decider: Decider<'a>,
+}
+
+/// Clears the gaps, lets a stopped stream continue, and records that decision. A missing or lost slot is created again.
+/// Returns a description of each gap. `client` must be connected to `url`.
 pub async fn accept_gap(
-    client: &Client,
-    skips_unread: bool,
-    decider: Decider<'_>,
-) -> Result<Option<String>, Error> {
-    let load = async || {
-        State::load(client).await?.ok_or(Error::Invalid { field: "the outbox", rule: "be in connector mode" })
-    };
-    if !skips_unread && super::status(client).await?.is_some_and(|status| status.problem.is_none()) {
-        return Ok(None);
+    client: &mut Client,
+    url: &str,
+    acceptance: Acceptance<'_>,
+) -> Result<Vec<String>, Error> {
+    let Acceptance { skip, tables, decider } = acceptance;
+    if skip != Skip::Everything && super::status(client).await?.is_some_and(|status| status.problem.is_none())
+    {
+        return Ok(Vec::new());
     }
-    let name = load().await?.definition.slot;
-    if !crate::connection::configure_session(client, "set lock_timeout = '10s'").await? {
+
+    // 1. Take the leader's place, and find the gaps that no leader has stored.
+    let name = load(client).await?.definition.slot;
+    lock_slot(client, &name).await?;
+    let mut state = load(client).await?;
+    let slot = slot::state(client, &name).await?;
+    let catalog = state.catalog(client).await?;
+    let skips_unreadable = skip == Skip::Unreadable && std::mem::take(&mut state.is_undecodable);
+    if skip != Skip::Everything {
+        state.require_readable(&slot, &catalog)?;
+    }
+    if let (Err(cause), SlotState::Foreign(_)) = (state.find_gaps(&slot, &catalog), &slot) {
+        return Err(not_ready(cause.what, FOREIGN_SLOT_FIX));
+    }
+
+    // 2. Refuse if further events would be missed.
+    state.capture = state.capture.accept(&catalog, Ignorable::Named(tables))?;
+
+    // 3. Choose where the stream continues.
+    let mut gaps = state.describe_gaps();
+    match slot {
+        SlotState::Usable { .. } if skip == Skip::Everything => {
+            gaps.push(state.new_gap("an operator skipped the unread WAL".to_owned()).to_string());
+            state.progress = progress_from(wal_end(client).await?);
+        }
+        SlotState::Usable { confirmed, .. } if skips_unreadable => {
+            let unread = confirmed.max(state.progress.lsn)..wal_end(client).await?;
+            let lsn = Box::pin(first_readable(client, url, &state.definition, unread.clone())).await?;
+            let skipped = format!(
+                "an operator skipped the WAL from {} to {}",
+                PgLsn::from(unread.start),
+                PgLsn::from(lsn)
+            );
+            gaps.push(state.new_gap(skipped).to_string());
+            state.progress = Progress { lsn, ..state.progress };
+        }
+        SlotState::Usable { .. } if gaps.is_empty() => return Ok(gaps),
+        SlotState::Usable { .. } => {}
+        unusable => {
+            if matches!(unusable, SlotState::Lost(_)) {
+                query_as_login(client, "select pg_drop_replication_slot($1)", &[&name]).await?;
+            }
+            let version = CdcSetup::of_server(client).await?.version;
+            state.progress = progress_from(slot::create(client, &name, version).await?);
+        }
+    }
+
+    // 4. Store the state and the decision.
+    let accepted = State { stop: None, is_undecodable: false, gaps: state.gaps.map(|_| Vec::new()), ..state };
+    let tx = database::session::begin(client).await?;
+    accepted.save(tx.client()).await?;
+    let record =
+        "insert into outbox_decisions (action, by_whom, why, detail) values ('accept-gap', $1, $2, $3)";
+    tx.execute(record, &[&decider.who, &decider.why, &gaps.join("\n")]).await?;
+    tx.commit().await?;
+    Ok(gaps)
+}
+
+async fn load(client: &Client) -> Result<State, Error> {
+    State::load(client).await?.ok_or(Error::Invalid { field: "the outbox", rule: "be in connector mode" })
+}
+
+/// The lock ends with the session. A leader that has a gap releases it as soon as another session waits for it.
+async fn lock_slot(client: &Client, slot: &str) -> Result<(), Error> {
+    if !configure_session(client, "set lock_timeout = '30s'").await? {
         return Err(Error::Invalid { field: "the connection", rule: "bypass the pooler" });
     }
-    // The lock ends with the session. A stopped stream holds it only briefly.
-    match client.execute(&format!("select pg_advisory_lock({LOCK})"), &[&name]).await {
+
+    match client.execute(&format!("select pg_advisory_lock({LOCK})"), &[&slot]).await {
         Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
             return Err(not_ready("a publisher is still reading the slot", "stop the publishers first"));
         }
         locked => locked?,
     };
-    client.batch_execute("set lock_timeout = 0").await?;
+    Ok(client.batch_execute("set lock_timeout = 0").await?)
+}
 
-    let mut state = load().await?;
-    let slot = slot::state(client, &name).await?;
-    let catalog = state.catalog(client).await?;
-    let cause = if skips_unread {
-        "an operator skipped the unread WAL".to_owned()
-    } else {
-        state.require_readable(&slot, &catalog)?;
-        let Some(cause) = state.find_gap(&slot, &catalog) else {
-            return catalog.require_tables().map(|()| None);
-        };
-        cause.what
-    };
-    let gap = state.describe_gap(&cause);
-    let has_moved = catalog.cluster != state.capture.cluster;
-    state.capture = state.capture.accept(&catalog)?;
-
-    state.progress = match slot {
-        SlotState::Usable { .. } if skips_unread => {
-            let end = client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
-            progress_from(end.try_get::<_, PgLsn>(0)?.into())
-        }
-        SlotState::Usable { confirmed, .. } if has_moved => progress_from(confirmed),
-        SlotState::Usable { confirmed, .. } => {
-            Progress { lsn: confirmed.max(state.progress.lsn), ..state.progress }
-        }
-        SlotState::Foreign(_) => return Err(not_ready(cause, FOREIGN_SLOT_FIX)),
-        unusable => {
-            if matches!(unusable, SlotState::Lost(_)) {
-                query_as_login(client, "select pg_drop_replication_slot($1)", &[&name]).await?;
-            }
-            progress_from(slot::create(client, &name, CdcSetup::of_server(client).await?.version).await?)
-        }
-    };
-
-    let state = serde_json::to_value(State { gap: None, is_undecodable: false, ..state })?;
-    let record = "
-        with stored as (update outbox_stream set connector = $1)
-        insert into outbox_decisions (action, by_whom, why, detail) values ('accept-gap', $2, $3, $4)";
-    client.execute(record, &[&state, &decider.who, &decider.why, &gap]).await?;
-    Ok(Some(gap))
+async fn wal_end(client: &Client) -> Result<u64, Error> {
+    let row = client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
+    Ok(row.try_get::<_, PgLsn>(0)?.into())
 }

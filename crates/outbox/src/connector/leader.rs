@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
-use pgwire_replication::{Lsn, PgWireError, ReplicationConfig};
+use pgwire_replication::{Lsn, ReplicationConfig};
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_postgres::{
@@ -14,7 +14,7 @@ use tokio_postgres::{
 
 use super::{
     Definition, Inserted, Progress, Reader, SourceRow, SpillRow, UNKNOWN_KEY, Unsent, not_ready,
-    rows::CapturedRow, state::State, transcode::Transcoder,
+    rows::CapturedRow, state::State, transcode::Transcoder, unreadable::is_undecodable,
 };
 use crate::{
     Error, SessionOptions, SlotState,
@@ -125,25 +125,8 @@ impl Leader {
         self.check().await?;
         self.may_be_synchronous = may_be_synchronous(&self.client).await?;
 
-        let Definition { slot, publication, .. } = &self.state.definition;
-        let settings = format!(
-            "-c wal_sender_timeout={} -c datestyle=ISO -c timezone=UTC -c bytea_output=hex",
-            options.idle_in_transaction_timeout.as_millis()
-        );
-        let configure = |config: ReplicationConfig| {
-            config
-                .with_start_lsn(Lsn::from_u64(self.state.progress.lsn))
-                // Postgres ignores a confirmation of 0.
-                .with_ack_lsn(Lsn::from_u64(0))
-                .with_buffer_size(BUFFER_MESSAGES)
-                .with_max_message_size(MAX_MESSAGE_BYTES)
-                .with_status_interval(STATUS_INTERVAL)
-                .with_wakeup_interval(Duration::from_secs(1))
-                .with_options(&settings)
-        };
-        let publication = format!("\"{}\"", publication.replace('"', "\"\""));
         let encoding = if self.transcoder.is_some() { Encoding::Database } else { Encoding::Utf8 };
-        let reader = Reader::open(options, &format!("\"{slot}\""), &publication, encoding, configure).await?;
+        let reader = open_stream(options, &self.state.definition, self.state.progress.lsn, encoding).await?;
 
         if !reader.sender.shares_server_with(&self.client).await? {
             return Err(not_ready(
@@ -218,7 +201,7 @@ impl Leader {
 
     /// Stops the stream for good if `error` shows that Postgres cannot decode the WAL after `progress`.
     pub async fn read_failed(&mut self, error: &Error, progress: Progress) -> Result<(), Error> {
-        if matches!(error, Error::Stream(PgWireError::Server(reason)) if reason.contains("SQLSTATE 42704")) {
+        if is_undecodable(error) {
             self.check().await?;
             self.state.progress = progress;
             self.state.is_undecodable = true;
@@ -227,16 +210,32 @@ impl Leader {
         Ok(())
     }
 
-    /// Fails if the stream may have omitted rows, and stores the cause.
+    /// Stores any new gap. Fails if the stream must stop.
     async fn check(&mut self) -> Result<SlotState, Error> {
         let (slot, catalog) = try_join(self.slot(), self.state.catalog(&self.client)).await?;
-
+        let known = self.state.describe_gaps().len();
         let checked = self.state.check(&slot, &catalog);
-        if checked.is_err() {
-            let record = "update outbox_stream set connector = $1 where connector <> $1";
-            self.client.execute(record, &[&serde_json::to_value(&self.state)?]).await?;
+
+        let gaps = self.state.describe_gaps();
+        if checked.is_err() || gaps.len() > known {
+            self.state.save(&self.client).await?;
         }
-        checked.map(|()| slot)
+        if let Some(fix) = checked? {
+            for gap in gaps.iter().skip(known) {
+                tracing::error!(
+                    slot = self.state.definition.slot,
+                    fix,
+                    "the stream continues after a gap: {gap}"
+                );
+            }
+        }
+        Ok(slot)
+    }
+
+    /// Whether `accept-gap` waits for this leader's lock.
+    pub async fn is_lock_wanted(&self) -> Result<bool, Error> {
+        let waiters = include_str!("../../sql/connector/lock_waiters.sql");
+        Ok(self.state.has_gaps() && !self.client.query_typed(waiters, &[]).await?.is_empty())
     }
 
     /// Returns whether the transactions of all `rows` are visible.
@@ -342,4 +341,32 @@ impl Leader {
         let commit_lsn = flushed.try_get::<_, PgLsn>(0)?.into();
         Ok(Checkpoint { lsn: progress.lsn, commit_lsn, stored_at: stored.try_get("stored_at")? })
     }
+}
+
+/// Starts reading the slot at `lsn`, and confirms nothing.
+pub(super) async fn open_stream(
+    options: &SessionOptions,
+    definition: &Definition,
+    lsn: u64,
+    encoding: Encoding,
+) -> Result<Reader, Error> {
+    let settings = format!(
+        "-c wal_sender_timeout={} -c datestyle=ISO -c timezone=UTC -c bytea_output=hex",
+        options.idle_in_transaction_timeout.as_millis()
+    );
+    let configure = |config: ReplicationConfig| {
+        config
+            .with_start_lsn(Lsn::from_u64(lsn))
+            // Postgres ignores a confirmation of 0.
+            .with_ack_lsn(Lsn::from_u64(0))
+            .with_buffer_size(BUFFER_MESSAGES)
+            .with_max_message_size(MAX_MESSAGE_BYTES)
+            .with_status_interval(STATUS_INTERVAL)
+            .with_wakeup_interval(Duration::from_secs(1))
+            .with_options(&settings)
+    };
+
+    let slot = format!("\"{}\"", definition.slot);
+    let publication = format!("\"{}\"", definition.publication.replace('"', "\"\""));
+    Reader::open(options, &slot, &publication, encoding, configure).await
 }

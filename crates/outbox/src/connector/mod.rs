@@ -4,7 +4,7 @@
 //! * A **captured** table is one whose inserted rows are events.
 //! * The **spill** is a Brew outbox that stores the events that cannot be sent at once.
 //! * An event is **handled** once Kafka has acknowledged it, or the spill has it.
-//! * A **gap** is a period whose events the slot may not deliver. It stops the stream until an operator accepts it.
+//! * A **gap** is a period whose events the slot may not deliver. It is reported until an operator accepts it.
 #![allow(missing_docs, reason = "only Brew's own crates use this module")]
 
 mod capture;
@@ -18,9 +18,10 @@ mod state;
 mod status;
 mod takeover;
 mod transcode;
+mod unreadable;
 
 pub use capture::{Definition, captured_tables, unpublished_tables};
-pub use gap::accept_gap;
+pub use gap::{Acceptance, Skip, accept_gap};
 pub use leader::{Checkpoint, Leader, Visibility};
 pub use predecessor::awaits_connector;
 pub use rows::{Column, EventPosition, Inserted, Reader, SourceRow, Table};

@@ -1,4 +1,6 @@
-//! The state that connector mode stores in `outbox_stream.connector`, and the check that the slot still continues it.
+//! The state that connector mode stores in `outbox_stream`, and the check that the slot still continues it.
+
+use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -6,15 +8,19 @@ use tokio_postgres::{Client, types::Json};
 
 use super::{
     Definition, EventPosition,
-    capture::publication_versions,
-    coverage::{Catalog, Cause, Coverage},
+    coverage::{Catalog, Cause, Checked, Coverage, Ignorable},
     not_ready,
+    takeover::progress_from,
 };
 use crate::{Error, SlotState};
 
+/// One more gap stands for all further causes.
+const MAX_GAPS: usize = 20;
+
 const GAP_FIX: &str = "note the time so that you can insert the missed events again, and with the publisher's login \
     run: brewctl outbox accept-gap --why REASON";
-const SKIP_FIX: &str = "or discard all unread events with `brewctl outbox accept-gap --from-now`";
+const UNDECODABLE_FIX: &str = "set publication.name to a publication that did; or create it if it is missing, and \
+    with the publisher's login run: brewctl outbox accept-gap --skip-unreadable --why REASON";
 pub(super) const FOREIGN_SLOT_FIX: &str = "if this database replaces the slot's database, publish the slot's events \
     there and then drop the slot; otherwise correct the database URL, slot.name or plugin.name";
 
@@ -38,11 +44,22 @@ pub(super) struct State {
     /// `complete_at` starts at this time, although the connector may have stopped much earlier.
     #[serde(with = "time::serde::rfc3339")]
     pub(super) taken_over_at: OffsetDateTime,
-    /// The cause of a gap. It is stored because undoing the cause does not bring the events back.
-    pub(super) gap: Option<String>,
+    /// The cause of a gap that keeps the stream stopped until it is accepted. Before version 1.4.0, every gap did.
+    #[serde(rename = "gap")]
+    pub(super) stop: Option<String>,
     /// Before version 18, Postgres cannot decode a change that was made while the publication did not exist.
     #[serde(default)]
     pub(super) is_undecodable: bool,
+    /// The column `gaps`, or `None` before migration 0030. Undoing a cause does not bring its events back.
+    #[serde(skip)]
+    pub(super) gaps: Option<Vec<Gap>>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Gap {
+    cause: String,
+    /// Describes the time before which no event is missing.
+    since: String,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -66,23 +83,38 @@ impl State {
         if client.query_typed(is_readable, &[]).await?.is_empty() {
             return Ok(None);
         }
-        let rows = client
-            .query_typed("select connector from outbox_stream where connector is not null", &[])
-            .await?;
-        rows.first().map(|row| Ok(row.try_get::<_, Json<Self>>(0)?.0)).transpose()
+
+        let sql = "select connector, to_jsonb(stream) -> 'gaps' as gaps from outbox_stream stream
+                    where connector is not null";
+        let Some(row) = client.query_typed_opt(sql, &[]).await? else { return Ok(None) };
+        let Json(state) = row.try_get("connector")?;
+        let gaps: Option<Json<Vec<Gap>>> = row.try_get("gaps")?;
+        Ok(Some(Self { gaps: gaps.map(|Json(gaps)| gaps), ..state }))
+    }
+
+    /// Stores the state with its gaps, unless they are unchanged.
+    pub(super) async fn save(&self, client: &Client) -> Result<(), Error> {
+        let state = serde_json::to_value(self)?;
+        match &self.gaps {
+            Some(gaps) => {
+                let sql =
+                    "update outbox_stream set connector = $1, gaps = $2 where connector <> $1 or gaps <> $2";
+                client.execute(sql, &[&state, &serde_json::to_value(gaps)?]).await?
+            }
+            None => {
+                client
+                    .execute("update outbox_stream set connector = $1 where connector <> $1", &[&state])
+                    .await?
+            }
+        };
+        Ok(())
     }
 
     pub(super) async fn catalog(&self, client: &Client) -> Result<Catalog, Error> {
-        let mut catalog = self.definition.catalog(client, &self.capture.tables).await?;
+        let catalog = self.definition.catalog(client, &self.capture.tables).await?;
         if catalog.cluster != self.capture.cluster {
             // In another cluster, the stored OIDs may belong to any table.
             return self.definition.catalog(client, &[]).await;
-        }
-
-        if let Some(id) =
-            self.capture.coverage.as_ref().and_then(|last| last.reassigned_publication(&catalog))
-        {
-            catalog.row_versions = publication_versions(client, id).await?;
         }
         Ok(catalog)
     }
@@ -106,95 +138,164 @@ impl State {
             if before.delivered_tables().iter().any(|table| !kept.contains(table)) {
                 let cause = "the connector's file no longer captures one of its tables, whose unread events are \
                     skipped unless you restore the file";
-                self.gap = Some(cause.to_owned());
+                self.stop = Some(cause.to_owned());
             }
             self.capture.tables.retain(|table| kept.contains(table) || !before.tables.contains(table));
         }
         Ok(())
     }
 
-    /// Fails if the stream must not pass the stored position. Remembers a gap, or else the checked catalog.
-    pub(super) fn check(&mut self, slot: &SlotState, catalog: &Catalog) -> Result<(), Error> {
+    /// Records any new gap, and remembers the checked catalog. Fails if the stream must not pass the stored position.
+    /// Otherwise returns what an operator must do about the gaps, if there are any.
+    pub(super) fn check(&mut self, slot: &SlotState, catalog: &Catalog) -> Result<Option<String>, Error> {
         self.require_readable(slot, catalog)?;
-        let Some(Cause { what, fix }) = self.find_gap(slot, catalog) else { return catalog.require_tables() };
 
-        let fix = match fix {
-            _ if matches!(slot, SlotState::Foreign(_)) => FOREIGN_SLOT_FIX.to_owned(),
-            Some(fix) => format!("{fix}; then {GAP_FIX}"),
-            None => GAP_FIX.to_owned(),
+        let repair = match self.find_gaps(slot, catalog) {
+            Ok(repair) => repair,
+            Err(Cause { what, fix }) => {
+                let is_foreign = matches!(slot, SlotState::Foreign(_));
+                let fix = if is_foreign { FOREIGN_SLOT_FIX.to_owned() } else { gap_fix(fix) };
+                return Err(not_ready(self.new_gap(what).to_string(), fix));
+            }
         };
-        let stop = not_ready(self.describe_gap(&what), fix);
-        self.gap = Some(what);
-        Err(stop)
+        if let Some(cause) = &self.stop {
+            return Err(not_ready(self.new_gap(cause.clone()).to_string(), gap_fix(repair)));
+        }
+
+        catalog.require_captured()?;
+        Ok(self.has_gaps().then(|| gap_fix(repair)))
     }
 
     /// Fails if the slot has unread events that the file's publication cannot deliver.
     pub(super) fn require_readable(&self, slot: &SlotState, catalog: &Catalog) -> Result<(), Error> {
         let abandoned = self.capture.coverage.as_ref().and_then(|last| last.abandoned_publication(catalog));
-        let way_back = match abandoned {
+        let fix = match abandoned {
             _ if !matches!(slot, SlotState::Usable { .. }) || catalog.cluster != self.capture.cluster => {
                 return Ok(());
             }
-            Some(old) => {
-                format!("set publication.name back to {old} until the stream has been current for a minute")
-            }
-            None if self.is_undecodable => "set publication.name to a publication that did".to_owned(),
+            Some(old) => format!(
+                "set publication.name back to {old} until the stream has been current for a minute, or discard all \
+                 unread events with `brewctl outbox accept-gap --from-now`"
+            ),
+            None if self.is_undecodable => UNDECODABLE_FIX.to_owned(),
             None => return Ok(()),
         };
-        let what = format!(
-            "the publication {} did not exist for all of the slot's WAL",
-            self.definition.publication
-        );
-        Err(not_ready(what, format!("{way_back}, {SKIP_FIX}")))
+
+        let publication = &self.definition.publication;
+        Err(not_ready(format!("the publication {publication} did not exist for all of the slot's WAL"), fix))
     }
 
-    /// Returns why `slot` may not deliver every event after the stored position.
-    pub(super) fn find_gap(&mut self, slot: &SlotState, catalog: &Catalog) -> Option<Cause> {
+    /// Records why `slot` may not deliver every event after the stored position. Returns the repair for a cause that
+    /// persists. Fails with the cause if the stream cannot read on, or would discard rows.
+    pub(super) fn find_gaps(&mut self, slot: &SlotState, catalog: &Catalog) -> Result<Option<String>, Cause> {
+        self.follow_slot(slot, catalog).inspect_err(|cause| self.record_gap(&cause.what))?;
+        let causes = self.capture.follow(catalog).inspect_err(|cause| {
+            // Undoing this cause does not make the unread rows deliverable, so the stream must not resume by itself.
+            self.record_gap(&cause.what);
+            self.stop = Some(cause.what.clone());
+        })?;
+
+        causes.iter().for_each(|cause| self.record_gap(&cause.what));
+        Ok(causes.into_iter().find_map(|cause| cause.fix))
+    }
+
+    /// Moves the position to the slot's, if the slot cannot resume at the stored one.
+    fn follow_slot(&mut self, slot: &SlotState, catalog: &Catalog) -> Result<(), Cause> {
         let name = &self.definition.slot;
-        let what = match slot {
-            SlotState::Missing | SlotState::Making { .. } => format!("the slot {name} is missing"),
-            SlotState::Lost(why) => format!("the slot {name} is lost, because {why}"),
-            SlotState::Foreign(what) => format!("the slot {name} is {what}"),
-            _ if catalog.cluster != self.capture.cluster => {
-                "the database has moved to another cluster".to_owned()
+        let confirmed = match slot {
+            SlotState::Usable { confirmed, .. } => *confirmed,
+            SlotState::Missing | SlotState::Making { .. } => {
+                return Err(format!("the slot {name} is missing").into());
             }
-            SlotState::Usable { confirmed, .. } if (1..*confirmed).contains(&self.progress.lsn) => {
-                format!("the slot {name} is ahead of Brew's position")
-            }
-            SlotState::Usable { .. } => match self.capture.check(catalog) {
-                Ok(()) => self.gap.clone()?,
-                Err(cause) => return Some(cause),
-            },
+            SlotState::Lost(why) => return Err(format!("the slot {name} is lost, because {why}").into()),
+            SlotState::Foreign(what) => return Err(format!("the slot {name} is {what}").into()),
         };
-        Some(what.into())
+
+        if catalog.cluster != self.capture.cluster {
+            self.record_gap("the database has moved to another cluster");
+            self.capture = Capture {
+                cluster: catalog.cluster,
+                coverage: Some(catalog.as_unchanged()),
+                ..Capture::default()
+            };
+            self.progress = progress_from(confirmed);
+            self.is_undecodable = false;
+        } else if (1..confirmed).contains(&self.progress.lsn) {
+            self.record_gap(&format!("the slot {name} is ahead of Brew's position"));
+            self.progress.lsn = confirmed;
+        }
+        Ok(())
     }
 
-    pub(super) fn describe_gap(&self, cause: &str) -> String {
+    pub(super) fn record_gap(&mut self, cause: &str) {
+        let is_full = self
+            .gaps
+            .as_ref()
+            .is_some_and(|gaps| gaps.len() >= MAX_GAPS && gaps.iter().all(|known| known.cause != cause));
+        let cause = if is_full { "there are further causes" } else { cause };
+        let gap = self.new_gap(cause.to_owned());
+        match &mut self.gaps {
+            Some(gaps) if gaps.iter().any(|known| known.cause == cause) => {}
+            Some(gaps) => gaps.push(gap),
+            // Without the column, only a stop keeps the gap from being forgotten.
+            None => self.stop = self.stop.take().or(Some(gap.cause)),
+        }
+    }
+
+    pub(super) fn has_gaps(&self) -> bool {
+        self.gaps.as_ref().is_some_and(|gaps| !gaps.is_empty())
+    }
+
+    /// Describes each gap that no operator has accepted, oldest first.
+    pub(super) fn describe_gaps(&self) -> Vec<String> {
+        let gaps = self.gaps.as_deref().unwrap_or_default();
+        let stop = self.stop.clone().filter(|stop| gaps.iter().all(|gap| gap.cause != *stop));
+        gaps.iter().chain(&stop.map(|cause| self.new_gap(cause))).map(Gap::to_string).collect()
+    }
+
+    pub(super) fn new_gap(&self, cause: String) -> Gap {
         let since = match self.progress.complete_at {
             time if time == self.taken_over_at => "the connector's last event".to_owned(),
             time => time.format(&Rfc3339).unwrap_or_default(),
         };
-        format!("{cause}; events that the slot has missed since {since} cannot be recovered from the WAL")
+        Gap { cause, since }
+    }
+}
+
+fn gap_fix(repair: Option<String>) -> String {
+    repair.map_or(GAP_FIX.to_owned(), |repair| format!("{repair}; then {GAP_FIX}"))
+}
+
+impl Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { cause, since } = self;
+        write!(f, "{cause}; events that the slot has missed since {since} cannot be recovered from the WAL")
     }
 }
 
 impl Capture {
     /// Starts again from `catalog`, at a takeover or after a gap.
-    pub(super) fn accept(mut self, catalog: &Catalog) -> Result<Self, Error> {
+    pub(super) fn accept(mut self, catalog: &Catalog, ignorable: Ignorable<'_>) -> Result<Self, Error> {
         if self.cluster != catalog.cluster {
             self = Self { cluster: catalog.cluster, ..Self::default() };
         }
-        let coverage = self.coverage.take().unwrap_or_default().accept(catalog)?;
+        let coverage = self.coverage.take().unwrap_or_default().accept(catalog, ignorable)?;
         self.remember(catalog, coverage);
         Ok(self)
     }
 
-    fn check(&mut self, catalog: &Catalog) -> Result<(), Cause> {
+    fn follow(&mut self, catalog: &Catalog) -> Result<Vec<Cause>, Cause> {
         self.upgrade(catalog);
-        let changed = || "the publication, or the set of captured tables, has changed".to_owned();
-        let coverage = self.coverage.as_ref().ok_or_else(changed)?.check(catalog)?;
+        let Checked { coverage, mut causes } = match &self.coverage {
+            Some(last) => last.check(catalog)?,
+            None => catalog.as_unchanged().check(catalog)?,
+        };
+        if self.coverage.is_none() {
+            causes.push("the publication, or the set of captured tables, has changed".to_owned().into());
+        }
+
         self.remember(catalog, coverage);
-        Ok(())
+        Ok(causes)
     }
 
     fn upgrade(&mut self, catalog: &Catalog) {

@@ -21,7 +21,11 @@ pub struct Status {
     pub lag_seconds: f64,
     pub lag_bytes: i64,
     pub retained_wal_bytes: i64,
-    /// Why the stream has stopped.
+    /// Whether no new event can arrive.
+    pub is_stopped: bool,
+    /// Describes each gap that no operator has accepted.
+    pub gaps: Vec<String>,
+    /// Why the stream has stopped, or else its gaps.
     pub problem: Option<String>,
     pub fix: Option<String>,
 }
@@ -35,7 +39,8 @@ impl Status {
     #[must_use]
     pub fn label(&self) -> &'static str {
         match self {
-            Self { problem: Some(_), .. } => "stopped stream",
+            Self { is_stopped: true, .. } => "stopped stream",
+            Self { problem: Some(_), .. } => "gap",
             Self { is_active: false, .. } => "no publisher",
             _ if self.is_late() => "behind",
             _ => "streaming",
@@ -62,18 +67,31 @@ pub async fn status(client: &Client) -> Result<Option<Status>, Error> {
         (&state.progress.complete_at as _, Type::TIMESTAMPTZ),
     ];
     let row = client.query_typed_one(sql, &parameters).await?;
+
+    let checked = state.check(&slot, &catalog);
+    let flow = catalog.require_flow();
     let mut status = Status {
         slot: state.definition.slot.clone(),
         is_active: row.try_get("is_active")?,
         lag_seconds: row.try_get("lag_seconds")?,
         lag_bytes: row.try_get("lag_bytes")?,
         retained_wal_bytes: row.try_get("retained_wal_bytes")?,
+        is_stopped: checked.is_err() || flow.is_err(),
+        gaps: state.describe_gaps(),
         problem: None,
         fix: None,
     };
-    if let Err(Error::NotReadyForCdc { what, fix }) = state.check(&slot, &catalog) {
-        status.problem = Some(what);
-        status.fix = Some(fix);
+
+    match checked.and_then(|gap_fix| if gap_fix.is_some() { Ok(gap_fix) } else { flow.map(|()| None) }) {
+        Ok(gap_fix) => {
+            status.problem = gap_fix.is_some().then(|| status.gaps.join("; "));
+            status.fix = gap_fix;
+        }
+        Err(Error::NotReadyForCdc { what, fix }) => {
+            status.problem = Some(what);
+            status.fix = Some(fix);
+        }
+        Err(error) => return Err(error),
     }
     Ok(Some(status))
 }

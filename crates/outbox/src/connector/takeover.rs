@@ -5,7 +5,9 @@ use time::OffsetDateTime;
 use tokio_postgres::Client;
 
 use super::{
-    Definition, EventPosition, Progress, not_ready,
+    Definition, EventPosition, Progress,
+    coverage::Ignorable,
+    not_ready,
     predecessor::{predecessor, succeed_predecessor},
     state::{Capture, FOREIGN_SLOT_FIX, State},
 };
@@ -110,19 +112,26 @@ pub async fn take_over(
         check_no_other_writer(client).await?;
     }
 
-    let unproved = is_unproved.then_some("the connector's slot was dropped before the takeover");
+    let catalog = definition.catalog(client, &[]).await?;
     let progress = progress_from(0);
-    let state = State {
+    let mut state = State {
         definition: definition.clone(),
-        capture: Capture::default().accept(&definition.catalog(client, &[]).await?)?,
+        capture: Capture::default().accept(&catalog, Ignorable::Unexpected)?,
         progress,
         taken_over_at: progress.complete_at,
-        gap: is_repeated.then_some(LOST_STATE).or(unproved).map(str::to_owned),
+        stop: None,
         is_undecodable: false,
+        gaps: Some(Vec::new()),
     };
+    if is_repeated {
+        state.record_gap(LOST_STATE);
+    } else if is_unproved {
+        state.record_gap("the connector's slot was dropped before the takeover");
+    }
+
     let tx = database::session::begin(client).await?;
-    let register = "update outbox_stream set connector = $1 where connector is null";
-    tx.execute(register, &[&serde_json::to_value(&state)?]).await?;
+    let register = "update outbox_stream set connector = $1, gaps = gaps || $2 where connector is null";
+    tx.execute(register, &[&serde_json::to_value(&state)?, &serde_json::to_value(&state.gaps)?]).await?;
     tx.batch_execute("update outbox_shard set streamed = null where streamed is not null").await?;
     Ok(tx.commit().await?)
 }

@@ -55,5 +55,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         timers,
         migration!("0028_follow_up_timers"),
         migration!("0029_maintenance_state"),
+        migration!("0030_stream_gaps"),
     ]
 }

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Config, Error, Mode, Report, gauges::StreamGauges, metrics, polling};
+use stream::Ended;
 
 /// How often a replica tries to become the leader, also after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -140,7 +141,11 @@ async fn keep_streaming(setup: &Config, connector: &Connector, stop: &Cancellati
                 ended
             }
         };
-        let Err(error) = ended else { break };
+        let error = match ended {
+            Ok(Ended::Finished) => break,
+            Ok(Ended::Yielded) => continue,
+            Err(error) => error,
+        };
         report_failure(setup, &error, &errors);
         stop.run_until_cancelled(sleep(delay)).await;
     }

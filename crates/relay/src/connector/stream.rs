@@ -38,6 +38,14 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time limit for confirming the last position, and again for closing the replication connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why a stream has ended without an error.
+pub(super) enum Ended {
+    /// The relay is stopping, or has drained the slot.
+    Finished,
+    /// `accept-gap` needs the leader's lock for a moment.
+    Yielded,
+}
+
 pub(super) struct Stream<'a> {
     setup: &'a Config,
     router: &'a dyn Router,
@@ -58,6 +66,7 @@ pub(super) struct Stream<'a> {
     unpassed: Option<Checkpoint>,
     /// Whether the open stream has passed its start.
     is_ready: bool,
+    is_lock_wanted: bool,
     /// Before this LSN, events spill without waiting.
     spill_until: u64,
     /// The last value of [`Unsent::next_sendable`], and when it changed.
@@ -89,6 +98,7 @@ impl<'a> Stream<'a> {
             reopen_at: None,
             unpassed: None,
             is_ready: false,
+            is_lock_wanted: false,
             spill_until: 0,
             next_sendable: None,
             spill_moved_at: Instant::now(),
@@ -96,12 +106,12 @@ impl<'a> Stream<'a> {
         }
     }
 
-    pub(super) async fn run(mut self, sender: &mut Sender<'_>) -> Result<(), Error> {
+    pub(super) async fn run(mut self, sender: &mut Sender<'_>) -> Result<Ended, Error> {
         let start = self.store(&[]).await?;
         let end = if self.setup.mode == Mode::UntilDrained { start.commit_lsn } else { u64::MAX };
         let mut silent_since = Instant::now();
 
-        while self.progress.lsn < end {
+        while self.progress.lsn < end && !self.is_lock_wanted {
             if Instant::now() < self.linger_until {
                 let _elapsed =
                     timeout_at(self.linger_until, self.reader.fill(self.setup.options.batch_size)).await;
@@ -138,7 +148,9 @@ impl<'a> Stream<'a> {
                 self.is_ready = false;
             }
         }
-        self.close().await
+
+        self.close().await?;
+        Ok(if self.is_lock_wanted { Ended::Yielded } else { Ended::Finished })
     }
 
     async fn handle(&mut self, batch: WalBatch<Inserted>, sender: &mut Sender<'_>) -> Result<(), Error> {
@@ -273,6 +285,7 @@ impl<'a> Stream<'a> {
         self.unpassed.get_or_insert(checkpoint);
 
         self.confirm_replicated(checkpoint).await?;
+        self.is_lock_wanted |= self.leader.is_lock_wanted().await?;
         if self.is_ready && self.leader.needs_reopening().await? {
             self.reopen_at = Some(Instant::now());
         }

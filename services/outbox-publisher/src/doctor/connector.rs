@@ -6,7 +6,9 @@ use outbox::{
     Error, SessionOptions,
     internal::{
         check_standby_names,
-        connector::{check_no_other_writer, check_spill_grant, check_state_is_kept, is_spill, status},
+        connector::{
+            Status, check_no_other_writer, check_spill_grant, check_state_is_kept, is_spill, status,
+        },
         own_schema,
     },
 };
@@ -102,11 +104,17 @@ async fn check_stream(client: &Client, report: &mut Report) -> Result<(), Error>
         stream.retained_wal_bytes / 1_000_000
     );
     let fix = "start outbox-publisher with the connector's file, or read its /readyz and log";
-    match stream.problem.as_ref().zip(stream.fix.as_ref()) {
-        Some((problem, fix)) => report.problem(problem, fix),
-        None if stream.is_late() => report.problem(found, fix),
-        None if !stream.is_active => report.warning(format_args!("{found}; no publisher reads it"), fix),
-        None => report.ok(found),
+    if let Some((problem, fix)) = stream.problem.as_ref().zip(stream.fix.as_ref()) {
+        report.problem(problem, fix);
+    }
+
+    match stream {
+        Status { is_stopped: true, .. } => {}
+        _ if stream.is_late() => report.problem(found, fix),
+        Status { is_active: false, .. } => {
+            report.warning(format_args!("{found}; no publisher reads it"), fix)
+        }
+        _ => report.ok(found),
     }
     Ok(())
 }

@@ -136,6 +136,11 @@ impl Captured {
             .await;
     }
 
+    pub(crate) async fn until_released(&self) {
+        self.until_true("not (select active from pg_replication_slots where slot_name = current_database())")
+            .await;
+    }
+
     /// Waits until the slot has passed every event so far.
     pub(crate) async fn until_confirmed(&self) {
         let end = self.database.number("select (pg_current_wal_insert_lsn() - '0/0')::bigint").await;
@@ -143,7 +148,7 @@ impl Captured {
         self.until_true(&format!("(select confirmed_flush_lsn - '0/0' from {slots}) > {end}")).await;
     }
 
-    /// Waits for the publishers, and asserts that the events of `write_until` have arrived in order.
+    /// Waits for the publishers, and asserts that the events of `write_until` have arrived in order, without a gap.
     pub(crate) async fn assert_delivered(&self) {
         self.until_confirmed().await;
         self.until_true(
@@ -153,5 +158,7 @@ impl Captured {
         self.assert_complete_and_ordered(&self.records().await).await;
         let distinct = self.database.number("select count(distinct event_id) from brew.outbox").await;
         assert_eq!(self.spilled().await, distinct, "an event was spilled twice");
+        let gaps = "select jsonb_array_length(gaps)::bigint from brew.outbox_stream";
+        assert_eq!(self.database.number(gaps).await, 0);
     }
 }

@@ -1,23 +1,32 @@
-//! The stream stops if its slot may have missed an event, until an operator accepts that.
+//! A gap is reported until an operator accepts it. The stream continues meanwhile, unless it cannot read on or would
+//! discard rows.
 
 use std::time::Duration;
 
 use testkit::{Proxy, Replies, Server, http_get, until};
+use tokio_util::sync::CancellationToken;
 
 use crate::captured::Captured;
 
 const INSERT: &str = "insert into outbox values (default, 'TOPIC', 'a', '', '0')";
 const CHANGE_OWNER: &str = "alter publication dbz_publication owner to pg_database_owner";
+const PUBLISH_ONE_TABLE: &str =
+    "drop publication dbz_publication; create publication dbz_publication for table outbox";
+
+/// Waits until each of the `metrics` has `value`.
+async fn until_metrics(admin: &str, metrics: &[&str], value: u32) {
+    let has_value = |page: &str, name| {
+        page.lines().any(|line| line.starts_with(name) && line.ends_with(&format!(" {value}")))
+    };
+    let is_wanted = |page: &String| metrics.iter().all(|name| has_value(page, *name));
+    until("the metrics", async || http_get(admin, "/metrics").await.filter(is_wanted)).await;
+}
 
 #[tokio::test]
-async fn each_change_that_can_omit_events_stops_the_stream_until_the_gap_is_accepted() {
-    let fixture = Captured::new(
-        "drop publication dbz_publication; create publication dbz_publication for table outbox",
-    )
-    .await;
+async fn each_change_that_can_omit_events_is_reported_until_it_is_accepted() {
+    let fixture = Captured::new(PUBLISH_ONE_TABLE).await;
     let publish = |operations| format!("alter publication dbz_publication set (publish = '{operations}')");
     let changes = [
-        ("is missing", "select pg_drop_replication_slot(current_database())".to_owned()),
         (
             "is ahead",
             "select pg_replication_slot_advance(current_database(), pg_current_wal_lsn())".to_owned(),
@@ -32,44 +41,136 @@ async fn each_change_that_can_omit_events_stops_the_stream_until_the_gap_is_acce
         ),
     ];
     fixture.published().await;
+
     for (number, (cause, change)) in changes.iter().enumerate() {
-        fixture
-            .until_true("not (select active from pg_replication_slots where slot_name = current_database())")
-            .await;
+        fixture.until_released().await;
         for statement in change.split(';') {
             fixture.execute(statement).await;
         }
-        let admin = testkit::free_address();
-        let publisher = fixture.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
-        until(cause, async || http_get(&admin, "/readyz").await.filter(|page| page.contains(cause))).await;
+        assert!(fixture.brewctl("status").await.contains("GAP"));
+
+        fixture.insert(number + 1, &["a"]).await;
+        assert!(fixture.published().await.ends_with(&format!("a={}", number + 1)));
         let report = fixture.command("doctor").await.unwrap_err();
         assert!(report.contains(cause) && report.contains("missed since 20"), "{report}");
-        assert!(fixture.brewctl("status").await.contains("STOPPED"));
 
         let accepted = fixture.brewctl("accept-gap --why test").await;
-        assert!(accepted.starts_with("accepted"), "{accepted}");
-        drop(publisher);
-        fixture.insert(number + 1, &["a"]).await;
-        fixture.published().await;
+        assert!(accepted.starts_with("accepted") && accepted.contains(cause), "{accepted}");
+        fixture.command("doctor").await.unwrap();
     }
-    assert_eq!(fixture.published().await, "a=1 a=2 a=3 a=4");
-    assert_eq!(
-        fixture
-            .database
-            .number("select count(*) from brew.outbox_decisions where action = 'accept-gap'")
-            .await,
-        4
-    );
+    assert_eq!(fixture.published().await, "a=1 a=2 a=3");
+    let decisions = "select count(*) from brew.outbox_decisions where action = 'accept-gap'";
+    assert_eq!(fixture.database.number(decisions).await, 3);
 }
 
 #[tokio::test]
-async fn new_owner_is_no_gap() {
+async fn missing_slot_stops_the_stream_until_the_gap_is_accepted() {
     let fixture = Captured::new("").await;
     fixture.published().await;
+    fixture.until_released().await;
+    fixture.execute("select pg_drop_replication_slot(current_database())").await;
 
+    fixture.until_stopped("is missing").await;
+    assert!(fixture.brewctl("status").await.contains("STOPPED"));
+
+    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
+    fixture.insert(1, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=1");
+}
+
+#[tokio::test]
+async fn each_change_of_the_publication_raises_the_alarm_while_events_flow() {
+    // The rules of version 1.3.0 alert on the second metric.
+    const ALARMS: [&str; 2] = ["brew_outbox_gaps", "brew_outbox_drift_problems"];
+    let fixture = Captured::new(PUBLISH_ONE_TABLE).await;
+    let admin = testkit::free_address();
+    let _publishers = [fixture.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]), fixture.publisher(&[])];
+    fixture.until_confirmed().await;
+
+    let stop = CancellationToken::new();
+    let operate = async {
+        for change in [
+            "alter publication dbz_publication set (publish = 'insert, update, delete, truncate')",
+            PUBLISH_ONE_TABLE,
+            "drop publication dbz_publication; create publication dbz_publication for all tables",
+            CHANGE_OWNER,
+        ] {
+            fixture.execute(change).await;
+            fixture.until_confirmed().await;
+            assert!(fixture.command("doctor").await.unwrap_err().contains("dbz_publication has changed"));
+            if change == CHANGE_OWNER {
+                until_metrics(&admin, &ALARMS, 1).await;
+                until_metrics(&admin, &["brew_ready"], 1).await;
+            }
+
+            let accepted = fixture.brewctl("accept-gap --why test").await;
+            assert!(accepted.starts_with("accepted"), "{change}: {accepted}");
+        }
+        until_metrics(&admin, &ALARMS, 0).await;
+        stop.cancel();
+    };
+    tokio::join!(fixture.write_until(&stop), operate);
+
+    fixture.assert_delivered().await;
+    fixture.command("doctor").await.unwrap();
+}
+
+#[tokio::test]
+async fn table_that_is_still_omitted_is_accepted_only_by_name() {
+    let tenant = "create schema tenant; create table tenant.outbox (like outbox including all)";
+    let fixture = Captured::new(&format!("{tenant}; {PUBLISH_ONE_TABLE}, tenant.outbox")).await;
+    fixture.configure("table.include.list=.*.outbox");
+    let insert = INSERT.replace("outbox", "tenant.outbox");
+    let _publisher = fixture.publisher(&[]);
+    fixture.until_confirmed().await;
+
+    fixture.execute(&insert).await;
+    fixture.execute("alter publication dbz_publication drop table tenant.outbox").await;
+    fixture.insert(1, &["a"]).await;
+    fixture.until_confirmed().await;
+    assert_eq!(fixture.records().await.len(), 2);
+
+    for refused in ["accept-gap --why test", "accept-gap --table public.outbox --why test"] {
+        assert!(fixture.brewctl(refused).await.contains("--table tenant.outbox"));
+        assert!(
+            fixture.command("doctor").await.unwrap_err().contains("tenant.outbox is not in the publication")
+        );
+    }
+    assert!(fixture.brewctl("accept-gap --table tenant.outbox --why left").await.starts_with("accepted"));
+    fixture.execute(&insert).await;
+    fixture.until_confirmed().await;
+    fixture.command("doctor").await.unwrap();
+
+    // A table that has returned is watched again.
+    for change in ["add", "drop"] {
+        fixture.execute(&format!("alter publication dbz_publication {change} table tenant.outbox")).await;
+        fixture.until_confirmed().await;
+    }
+    assert!(fixture.command("doctor").await.unwrap_err().contains("tenant.outbox is not in the publication"));
+}
+
+#[tokio::test]
+async fn publisher_is_not_ready_while_the_publication_delivers_nothing() {
+    let fixture = Captured::new(PUBLISH_ONE_TABLE).await;
+    fixture.published().await;
+    fixture.insert(1, &["a"]).await;
+    fixture.execute("alter publication dbz_publication set (publish = 'update')").await;
+
+    fixture.until_stopped("omits inserts").await;
+    assert_eq!(fixture.published().await, "a=1");
+    assert!(fixture.brewctl("accept-gap --why test").await.contains("add insert"));
+}
+
+#[tokio::test]
+async fn gap_stops_the_stream_if_its_column_is_not_migrated() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+    fixture.execute("alter table brew.outbox_stream drop column gaps").await;
     fixture.execute(CHANGE_OWNER).await;
     fixture.insert(1, &["a"]).await;
 
+    fixture.until_stopped("dbz_publication has changed").await;
+    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
     assert_eq!(fixture.published().await, "a=1");
 }
 
@@ -89,23 +190,8 @@ async fn new_owner_does_not_hide_a_period_without_inserts() {
     }
     fixture.insert(1, &["a"]).await;
 
+    assert_eq!(fixture.published().await, "a=1");
     assert!(fixture.command("doctor").await.unwrap_err().contains("dbz_publication has changed"));
-    fixture.until_stopped("dbz_publication has changed").await;
-
-    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
-    assert_eq!(fixture.published().await, "a=1");
-}
-
-#[tokio::test]
-async fn new_owner_is_an_ordinary_gap_on_a_server_without_currtid2() {
-    let fixture = Captured::new("alter function currtid2 rename to withheld").await;
-    fixture.published().await;
-
-    fixture.execute(CHANGE_OWNER).await;
-    fixture.insert(1, &["a"]).await;
-
-    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
-    assert_eq!(fixture.published().await, "a=1");
 }
 
 #[tokio::test]
@@ -122,8 +208,9 @@ async fn partition_with_an_unlisted_name_stops_the_stream_and_loses_no_event() {
     fixture.execute("create table rest partition of outbox default").await;
     fixture.insert(1, &["b"]).await;
     fixture
-        .until_true("(select connector ->> 'gap' from brew.outbox_stream) ~ 'rest is published under a name'")
+        .until_true("(select gaps::text from brew.outbox_stream) ~ 'rest is published under a name'")
         .await;
+    assert!(fixture.brewctl("status").await.contains("STOPPED"));
     drop(publisher);
 
     fixture.configure("table.include.list=public.outbox_.*,public.rest");
@@ -152,6 +239,7 @@ async fn no_table_leaves_the_stream_unnoticed() {
         )
         .await;
     assert_eq!(fixture.published().await, "a=1 a=2");
+    assert_eq!(fixture.brewctl("accept-gap --why test").await, "the stream has no gap\n");
 
     fixture.configure("");
     let _publisher = fixture.publisher(&[]);
@@ -201,26 +289,81 @@ async fn new_publication_discards_no_unread_event_and_works_once_the_slot_has_pa
 }
 
 #[tokio::test]
-async fn events_before_a_dropped_publication_arrive_before_any_are_discarded() {
+async fn other_publication_that_omits_unread_events_stops_the_stream() {
+    let fixture =
+        Captured::new("create publication updates for table outbox with (publish = 'update')").await;
+    fixture.published().await;
+    let is_settled = "(select age(p.xmin) > age(catalog_xmin) from pg_replication_slots, pg_publication p
+                        where pubname = 'updates' and slot_name = current_database())";
+    fixture.until_true(is_settled).await;
+    fixture.insert(1, &["a"]).await;
+
+    fixture.configure("publication.name=updates");
+    let publisher = fixture.publisher(&[]);
+    fixture.until_true("(select connector ->> 'gap' from brew.outbox_stream) ~ 'omits inserts'").await;
+    drop(publisher);
+
+    fixture.configure("");
+    let _publisher = fixture.publisher(&[]);
+    fixture
+        .until_true("(select connector #>> '{definition,publication}' from brew.outbox_stream) <> 'updates'")
+        .await;
+    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
+    fixture.until_confirmed().await;
+    assert_eq!(fixture.records().await.len(), 1);
+}
+
+#[tokio::test]
+async fn renamed_table_that_leaves_the_publication_is_not_taken_for_a_copy() {
+    let other = "create table other (like outbox including all)";
+    let fixture = Captured::new(&format!("{other}; {PUBLISH_ONE_TABLE}, other")).await;
+    fixture.configure("table.include.list=");
+    fixture.execute(&INSERT.replace("outbox", "other")).await;
+    fixture.published().await;
+
+    fixture
+        .execute("alter table other rename to renamed; alter publication dbz_publication drop table renamed")
+        .await;
+    fixture.published().await;
+    assert!(fixture.brewctl("accept-gap --why test").await.contains("--table public.renamed"));
+}
+
+#[tokio::test]
+async fn only_the_wal_without_a_publication_is_skipped() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+    for number in [1, 3] {
+        fixture.insert(number, &["a"]).await;
+        fixture.execute("drop publication dbz_publication").await;
+        fixture.insert(0, &["missed"; 20]).await;
+        fixture.execute("create publication dbz_publication for all tables").await;
+        fixture.insert(number + 1, &["a"]).await;
+
+        if fixture.database.number("select current_setting('server_version_num')::bigint").await < 180_000 {
+            // With this delay, the WAL sender has failed before the publisher next queries the slot.
+            let link = Proxy::start().await;
+            link.replies(Replies::Delayed(Duration::from_millis(30)));
+            fixture.until_stopped_at(&link.url_for(&fixture.url), "--skip-unreadable").await;
+            assert!(fixture.brewctl("accept-gap --why test").await.contains("--skip-unreadable"));
+        }
+        let accepted = fixture.brewctl("accept-gap --skip-unreadable --why test").await;
+        assert!(accepted.starts_with("accepted"), "{accepted}");
+        fixture.published().await;
+    }
+
+    assert_eq!(fixture.published().await, "a=1 a=2 a=3 a=4");
+    fixture.command("doctor").await.unwrap();
+}
+
+#[tokio::test]
+async fn from_now_discards_the_unread_events() {
     let fixture = Captured::new("").await;
     fixture.published().await;
     fixture.insert(1, &["a"]).await;
-    fixture.execute("drop publication dbz_publication").await;
-    fixture.insert(2, &["missed"]).await;
-    fixture.execute("create publication dbz_publication for all tables").await;
 
-    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
-    if fixture.database.number("select current_setting('server_version_num')::bigint").await < 180_000 {
-        // With this delay, the WAL sender has failed before the publisher next queries the slot.
-        let link = Proxy::start().await;
-        link.replies(Replies::Delayed(Duration::from_millis(30)));
-        fixture.until_stopped_at(&link.url_for(&fixture.url), "--from-now").await;
-
-        assert!(fixture.brewctl("accept-gap --why test").await.contains("discard all unread events"));
-        assert!(fixture.brewctl("accept-gap --from-now --why test").await.starts_with("accepted"));
-    }
-    fixture.insert(3, &["a"]).await;
-    assert_eq!(fixture.published().await, "a=1 a=3");
+    assert!(fixture.brewctl("accept-gap --from-now --why test").await.contains("skipped the unread WAL"));
+    fixture.insert(2, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=2");
 }
 
 #[tokio::test]
@@ -232,8 +375,26 @@ async fn second_takeover_is_a_gap() {
     fixture.execute("delete from brew.outbox_stream").await;
     fixture.command("migrate").await.unwrap();
     assert!(fixture.command("doctor").await.unwrap_err().contains("was deleted"));
-    fixture.until_stopped("was deleted").await;
 
-    fixture.brewctl("accept-gap --why test").await;
+    fixture.until_released().await;
+    assert_eq!(fixture.published().await, "a=1");
+    assert!(fixture.brewctl("accept-gap --why test").await.contains("was deleted"));
+}
+
+#[tokio::test]
+async fn doctors_fix_lets_the_stream_release_wal_in_a_read_only_database() {
+    let mut fixture = Captured::new("").await;
+    let name = fixture.database.name().to_owned();
+    fixture.execute(&format!("create role {name} login superuser password 'p'")).await;
+    fixture.application.url += &format!("&user={name}&password=p");
+    fixture.published().await;
+    fixture.insert(1, &["a"]).await;
+    fixture.execute(&format!("alter database {name} set default_transaction_read_only = on")).await;
+
+    let report = fixture.command("doctor").await.unwrap_err();
+    let fix = report.lines().find_map(|line| line.split_once("login, run: ")).expect(&report).1;
+    let login = format!("{}?user={name}&password=p", fixture.database.url);
+    assert!(testkit::run_to_end("psql", &[&login, "-c", fix], &[]).await.status.success());
+
     assert_eq!(fixture.published().await, "a=1");
 }

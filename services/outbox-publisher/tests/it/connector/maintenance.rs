@@ -1,4 +1,4 @@
-//! Routine work on the captured tables does not stop the stream. Each step runs between two of Brew's checks.
+//! Routine work on the captured tables raises no alarm. Each step runs between two of Brew's checks.
 
 use crate::captured::Captured;
 
@@ -27,11 +27,12 @@ async fn partitions_are_created_detached_and_dropped() {
             .await;
         fixture.insert(3, &["c"]).await;
         assert_eq!(fixture.published().await, "a=1 b=2 c=3");
+        fixture.command("doctor").await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn copy_new_owner_and_swap_continue_but_a_swap_without_its_publication_stops() {
+async fn copy_and_swap_are_no_gap_but_a_swap_without_its_publication_is() {
     let fixture = Captured::new(&format!("{PUBLISH} outbox")).await;
     fixture.configure("table.include.list=");
     fixture.published().await;
@@ -41,19 +42,18 @@ async fn copy_new_owner_and_swap_continue_but_a_swap_without_its_publication_sto
 
     fixture.insert(1, &["a"]).await;
     fixture.execute("create table backup as select * from outbox").await;
-    fixture.execute("alter publication dbz_publication owner to pg_database_owner").await;
     fixture.execute(&(swap("older") + publish)).await;
     fixture.insert(2, &["a"]).await;
     assert_eq!(fixture.published().await, "a=1 a=2");
+    fixture.command("doctor").await.unwrap();
 
     fixture.execute(&swap("old")).await;
     fixture.insert(3, &["missed"]).await;
     assert!(fixture.brewctl("accept-gap --why test").await.contains("add it to the publication"));
     fixture.execute(publish).await;
     fixture.insert(4, &["a"]).await;
-    fixture.until_stopped("outbox has changed").await;
-    fixture.brewctl("accept-gap --why test").await;
     assert_eq!(fixture.published().await, "a=1 a=2 a=4");
+    assert!(fixture.command("doctor").await.unwrap_err().contains("outbox has changed"));
 }
 
 #[tokio::test]
@@ -69,10 +69,11 @@ async fn state_of_the_previous_release_continues() {
         .await;
     fixture.insert(1, &["a"]).await;
     assert_eq!(fixture.published().await, "a=1");
+    fixture.command("doctor").await.unwrap();
 }
 
 #[tokio::test]
-async fn swap_in_several_transactions_stops_only_if_a_row_can_be_missing() {
+async fn swap_in_several_transactions_is_a_gap_only_if_a_row_can_be_missing() {
     let fixture = Captured::new(&format!("{PUBLISH} outbox")).await;
     fixture.published().await;
     let swap = "alter table outbox rename to old; alter table new rename to outbox";
