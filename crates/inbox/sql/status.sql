@@ -5,6 +5,8 @@ select exists (select from inbox_consumers where consumer = $1) as is_registered
               union select topic from inbox_offsets where consumer = $1 order by 1) as topics,
        array(select format('%s/%s: %s', topic, partition, gap) from inbox_offsets
               where consumer = $1 and gap is not null order by topic, partition) as gaps,
+       -- This column is missing before migration 0010.
+       (select min(to_jsonb(o) ->> 'pruning_problem') from inbox_offsets o where consumer = $1) as pruning_problem,
        (select count(distinct aggregate_id) from dead_letter_waits d
          where consumer = $1
            and not exists (select from inbox_waiting w

@@ -7,6 +7,7 @@ use database::internal::with_incarnation;
 pub use crate::{
     blocked::held_offsets,
     offsets::{count_gaps, describe_gap, record_gap},
+    pruning_problem::TOPIC_RETENTION_FIX,
     session::{Parameters, Session, Statements},
     status::{Backlog, ConsumerStatus, OLD_AFTER, backlogs, consumer_status},
     text::{escape_text, stored_text_in},

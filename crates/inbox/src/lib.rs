@@ -25,6 +25,7 @@ mod event_id;
 pub mod internal;
 mod offsets;
 mod prune;
+mod pruning_problem;
 mod session;
 mod status;
 mod text;
@@ -205,6 +206,11 @@ pub fn migrations() -> Vec<Migration> {
                 include_str!("../migrations/0009_waiting_events.down.sql"),
                 include_str!("../migrations/0008_warn_about_young_ids.up.sql")
             ),
+        ),
+        Migration::new(
+            "inbox_0010_pruning_problem",
+            include_str!("../migrations/0010_pruning_problem.up.sql"),
+            include_str!("../migrations/0010_pruning_problem.down.sql"),
         ),
     ]
     .map(repeatable)

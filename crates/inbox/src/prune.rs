@@ -9,7 +9,10 @@ use sea_orm::{DatabaseConnection, DbErr, RuntimeErr, sqlx};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
-use crate::Error;
+use crate::{
+    Error,
+    pruning_problem::{self, Cause, Problem},
+};
 
 /// The wait before the first pruning run. The pruner also waits this long after it has failed to read the topics'
 /// retention. The wait never exceeds `prune_every_ms`.
@@ -81,10 +84,11 @@ where
     }
 }
 
-/// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with [`check_retention`].
+/// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with the retention check.
 ///
 /// Pass true for `checked` if the retention check has already passed. If the check has ever passed, a later failure is
 /// not fatal: the pruner only skips that run. A change to a topic's retention therefore does not stop the service.
+/// The metric `brew_consumer_pruning_failing` and `brewctl inbox status` report a run that could not prune.
 ///
 /// # Errors
 /// Returns [`Error::Forgets`] if the retention check fails and has never passed.
@@ -107,41 +111,44 @@ where
             () = tokio::time::sleep(pause) => {}
             () = shutdown.cancelled() => return Ok(()),
         }
-        // This future returns whether the topics' retention could be read.
-        let check_and_prune = async {
-            match check_retention(&options, &topic_retention).await {
-                Ok(true) => {
-                    prune_and_log(&db, consumer, &options).await;
-                    Ok(true)
+
+        let run = async {
+            let topics =
+                topic_retention().await.map_err(|error| Problem::new(Cause::UnknownRetention, &error));
+            pause = if topics.is_ok() { interval } else { interval.min(RETRY_INTERVAL) };
+
+            let pruned = match topics.map(|topics| options.check(&topics)) {
+                Err(problem) => Err(problem),
+                Ok(Err(error)) if checked => Err(Problem::new(Cause::TopicRetention, &error)),
+                Ok(Err(error)) => return Err(error),
+                Ok(Ok(())) => {
+                    checked = true;
+                    prune_expired(&db, consumer, &options).await
                 }
-                Err(error) if checked => {
-                    tracing::error!(%error, "retention check failed; skipping inbox pruning");
-                    Ok(true)
-                }
-                other => other,
-            }
+            };
+            // With a retention of 0, the ids are kept on purpose.
+            pruning_problem::report(&db, consumer, pruned.err().filter(|_| options.retention_ms > 0)).await;
+            Ok(())
         };
         tokio::select! {
-            result = check_and_prune => {
-                let retention_known = result?;
-                pause = if retention_known { interval } else { interval.min(RETRY_INTERVAL) };
-                checked |= retention_known;
-            }
+            result = run => result?,
             () = shutdown.cancelled() => return Ok(()),
         }
     }
 }
 
-async fn prune_and_log(db: &DatabaseConnection, consumer: &str, options: &Options) {
+async fn prune_expired(db: &DatabaseConnection, consumer: &str, options: &Options) -> Result<(), Problem> {
     if options.retention_ms == 0 {
-        return;
+        return Ok(());
     }
+
     let older_than = Duration::from_millis(options.retention_ms);
-    match prune(db, consumer, older_than, options.prune_chunk_rows).await {
-        Ok(0) => {}
-        Ok(count) => tracing::info!(count, "pruned old inbox rows"),
-        Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "failed to prune the inbox"),
+    let pruned = prune(db, consumer, older_than, options.prune_chunk_rows).await;
+    let count = pruned.map_err(|error| Problem::new(Cause::Delete, &error))?;
+    if count > 0 {
+        tracing::info!(count, "pruned old inbox rows");
     }
+    Ok(())
 }
 
 /// Deletes the inbox rows of `consumer` that are older than `older_than`, and returns their number. Age is measured by

@@ -318,6 +318,12 @@ pub const OUTBOX_GAPS: Metric = gauge(
     "In connector mode, the causes for which the slot may have missed events, until an operator accepts them.",
     &["source"],
 );
+/// Whether a consumer cannot prune its inbox.
+pub const CONSUMER_PRUNING: Metric = gauge(
+    "brew_consumer_pruning_failing",
+    "1 while a consumer cannot prune its inbox, by cause: topic_retention, unknown_retention or delete.",
+    &["group", "cause"],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -347,6 +353,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         OUTBOX_TIMER_LATENESS,
         OUTBOX_OVERDUE,
         OUTBOX_GAPS,
+        CONSUMER_PRUNING,
     ])
 }
 

@@ -8,6 +8,12 @@ from urllib.parse import urlparse
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package lacks __all__.
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ResourceType,
+)
 from confluent_kafka.cimpl import NewPartitions, NewTopic
 
 from harness.application import Application, await_text, metric
@@ -121,8 +127,31 @@ def test_pruning_respects_the_consumers_other_topics(app: Application) -> None:
     app.sql("update processed_outbox_ids set processed_at = now() - interval '1 year'")
 
     log = app.start_receiver(inbox__prune_every_ms="200").log_file
-    until("the pruner", lambda: "skipping inbox pruning" in log.read_text() or "pruned old" in log.read_text())
+    until("the pruner", lambda: "is not pruned" in log.read_text() or "pruned old" in log.read_text())
     assert app.sql("select count(*) from processed_outbox_ids") == 1
+
+
+def test_inbox_that_cannot_be_pruned_is_reported(app: Application) -> None:
+    def set_retention(days: int) -> None:
+        entry = ConfigEntry("retention.ms", str(days * 86_400_000), incremental_operation=AlterConfigOpType.SET)
+        topic = ConfigResource(ResourceType.TOPIC, app.name, incremental_configs=[entry])
+        app.admin.incremental_alter_configs([topic])[topic].result()
+
+    app.serve(app.apply)
+    app.send("a1")
+    receiver = app.start_receiver(inbox__prune_every_ms="200")
+    console = app.start_console()
+    app.await_offsets(1)
+
+    set_retention(days=30)
+    until("the alert", lambda: metric(receiver, "brew_consumer_pruning_failing", "topic_retention") == 1)
+    await_text(console, "/", "raise inbox.retention_ms")
+    assert "raise inbox.retention_ms" in app.doctor()
+    assert "raise inbox.retention_ms" in app.run("brewctl inbox status")
+
+    set_retention(days=7)
+    until("the end of the alert", lambda: metric(receiver, "brew_consumer_pruning_failing", "topic_retention") == 0)
+    until("doctor's warning to end", lambda: "not pruned" not in app.doctor())
 
 
 def test_second_database_with_the_same_consumer_is_reported(app: Application) -> None:

@@ -3,7 +3,7 @@
 use std::{fmt::Display, io::Write, time::Duration};
 
 use anyhow::{bail, ensure};
-use inbox::internal::{ConsumerStatus, Session, consumer_status};
+use inbox::internal::{ConsumerStatus, Session, TOPIC_RETENTION_FIX, consumer_status};
 use messaging::{
     Group, admin,
     internal::{has_records, validate_creation},
@@ -73,12 +73,14 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
     };
 
     let mut findings = vec![finding("handler", handler), finding("inbox", check_inbox(settings).await)];
+    let mut pruning_problem = None;
     if let Ok(client) = connect_to_inbox(settings).await {
         let session = Session::new(&client, &settings.consumer);
         match consumer_status(session).await {
             Ok(status) => {
                 findings.push(finding("waiting events", check_waiting(&status, &settings.consumer)));
                 findings.push(finding("position", check_position(settings, session, &status).await));
+                pruning_problem = status.pruning_problem;
             }
             Err(error) => findings.push(finding("waiting events", Err(error.into()))),
         }
@@ -86,7 +88,7 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
     for topic in settings.topics() {
         findings.push(finding(&topic, check_flow(settings, &topic).await));
     }
-    findings.push(finding("pruning", Ok(check_retention(settings).await)));
+    findings.push(finding("pruning", Ok(check_pruning(settings, pruning_problem).await)));
     Ok(findings)
 }
 
@@ -239,10 +241,19 @@ async fn check_dead_letter_topic(
         .map_err(|error| problem(telemetry::chain(&error), fix))
 }
 
-async fn check_retention(settings: &Settings) -> Passed {
-    let check = async { anyhow::Ok(settings.inbox.check(&retention::of_all_topics(settings).await?)?) };
-    match check.await {
-        Ok(()) => Passed::Fine("ids outlive their records"),
-        Err(error) => Passed::Warning(format!("the inbox is not pruned: {error:#}")),
+/// `reported` is what a receiver has stored after its last attempt.
+async fn check_pruning(settings: &Settings, reported: Option<String>) -> Passed {
+    if settings.inbox.retention_ms == 0 {
+        return Passed::Fine("ids are kept forever");
+    }
+
+    let found = match retention::of_all_topics(settings).await.map(|topics| settings.inbox.check(&topics)) {
+        Ok(Ok(())) => reported,
+        Ok(Err(error)) => Some(format!("{error}; fix: {TOPIC_RETENTION_FIX}")),
+        Err(error) => reported.or(Some(telemetry::chain(&error))),
+    };
+    match found {
+        None => Passed::Fine("ids outlive their records"),
+        Some(problem) => Passed::Warning(format!("the inbox is not pruned: {problem}")),
     }
 }

@@ -48,6 +48,7 @@ impl Consumer {
             any(|status| status.parked > 0).then_some("parked events"),
             any(|status| status.retrying > 0).then_some("retrying events"),
             any(ConsumerStatus::has_old_event).then_some("old waiting events"),
+            any(|status| status.pruning_problem.is_some()).then_some("unpruned inbox"),
         ];
         warnings.into_iter().flatten().collect()
     }

@@ -112,6 +112,7 @@ fn show(Report { consumer, status, events }: &Report) {
         field("dead letters", &format!("see `brewctl dlq list --of {consumer}`"));
     }
     status.gaps.iter().for_each(|gap| field("gap", gap));
+    status.pruning_problem.iter().for_each(|problem| field("not pruned", problem));
 
     if !events.is_empty() {
         show_events(events);

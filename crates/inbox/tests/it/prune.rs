@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use inbox::{Error, Options, check_retention, migrations, prune, run_pruner};
+use inbox::{
+    Error, Options, check_retention,
+    internal::{Session, consumer_status},
+    migrations, prune, run_pruner,
+};
 use sea_orm::TransactionTrait;
 use testkit::TestDatabase;
 use tokio_util::sync::CancellationToken;
@@ -178,4 +182,48 @@ async fn both_pruners_keep_the_id_of_a_waiting_event() {
     assert_eq!(prune(&pool, "c", 7 * DAY, 10).await.unwrap(), 1);
     database.execute(two_old_ids).await;
     assert_eq!(database.number("select inbox_prune('c', '7 days')").await, 1);
+}
+
+#[tokio::test]
+async fn pruner_stores_why_it_cannot_prune_unless_ids_are_kept_on_purpose() {
+    let database = testkit::database(migrations()).await;
+    insert_processed(&database, "c", 1, 1, 8).await;
+    database
+        .execute(
+            "insert into inbox_offsets values ('c', 'c', 'orders', 0, 1);
+             create table referrer (outbox_id bigint, source text, event_id uuid, consumer text,
+                                    foreign key (outbox_id, source, event_id, consumer)
+                                         references processed_outbox_ids);
+             insert into referrer select outbox_id, source, event_id, consumer from processed_outbox_ids",
+        )
+        .await;
+    let client = database.client().await;
+
+    let keep_forever = Options { retention_ms: 0, ..options() };
+    for (options, topic_ms, expected) in [
+        (options(), Some(9 * DAY_MS), Some("raise inbox.retention_ms")),
+        (options(), None, Some("DescribeConfigs")),
+        (keep_forever, None, None),
+        (options(), Some(DAY_MS), Some("violates foreign key constraint")),
+    ] {
+        let retentions = [topic_ms];
+        let pruner = run_pruner(
+            database.pool().await,
+            "c",
+            options,
+            retention_stub(&retentions),
+            true,
+            CancellationToken::new(),
+        );
+        let is_reported = async || {
+            let problem = consumer_status(Session::new(&client, "c")).await.unwrap().pruning_problem;
+            let is_expected =
+                expected.map_or(problem.is_none(), |text| problem.is_some_and(|found| found.contains(text)));
+            is_expected.then_some(())
+        };
+        tokio::select! {
+            ended = pruner => panic!("{ended:?}"),
+            () = testkit::until(expected.unwrap_or("no problem"), is_reported) => {}
+        }
+    }
 }

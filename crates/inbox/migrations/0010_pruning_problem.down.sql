@@ -1,0 +1,1 @@
+alter table inbox_offsets drop column pruning_problem;
