@@ -153,6 +153,64 @@ tests:
             exp_annotations:
               summary: 2 change(s) in the database can stop or misdirect the events of the orders outbox
               runbook: docs/operations/runbook.md#schemahasdrifted
+  - name: a connector's gap fires its own alert, and hides no drift
+    interval: 1m
+    input_series:
+      - series: 'brew_outbox_gaps{source="orders"}'
+        values: '0x4 1x15'
+      - series: 'brew_outbox_drift_problems{source="orders"}'
+        values: '0x4 1x4 2x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OutboxHasGap, exp_alerts: []}
+      - eval_time: 7m
+        alertname: OutboxHasGap
+        exp_alerts:
+          - exp_labels: {severity: page, source: orders}
+            exp_annotations:
+              summary: The connector of the orders outbox may have missed events
+              runbook: docs/operations/runbook.md#outboxhasgap
+      - {eval_time: 7m, alertname: SchemaHasDrifted, exp_alerts: []}
+      - eval_time: 12m
+        alertname: SchemaHasDrifted
+        exp_alerts:
+          - exp_labels: {severity: page, source: orders}
+            exp_annotations:
+              summary: 2 change(s) in the database can stop or misdirect the events of the orders outbox
+              runbook: docs/operations/runbook.md#schemahasdrifted
+  - name: partition maintenance is overdue
+    interval: 1m
+    input_series:
+      - series: 'brew_outbox_overdue_partitions{source="orders", work="create", cause="lock"}'
+        values: '1x40'
+      - series: 'brew_outbox_overdue_partitions{source="orders", work="drop", cause="not_run"}'
+        values: '2x10 0x30'
+    alert_rule_test:
+      - {eval_time: 29m, alertname: PartitionsAreOverdue, exp_alerts: []}
+      - eval_time: 31m
+        alertname: PartitionsAreOverdue
+        exp_alerts:
+          - exp_labels: {severity: ticket, source: orders, work: create, cause: lock}
+            exp_annotations:
+              summary: >-
+                Maintenance has failed to create 1 partition(s) of the orders outbox:
+                it gets no lock, so shorten the transactions or raise upkeep.max_lock_timeout_ms
+              runbook: docs/operations/runbook.md#partitionsareoverdue
+  - name: an inbox cannot be pruned
+    interval: 1m
+    input_series:
+      - series: 'brew_consumer_pruning_failing{group="app", cause="topic_retention"}'
+        values: '1x70'
+      - series: 'brew_consumer_pruning_failing{group="app", cause="delete"}'
+        values: '0x70'
+    alert_rule_test:
+      - {eval_time: 59m, alertname: InboxIsNotPruned, exp_alerts: []}
+      - eval_time: 61m
+        alertname: InboxIsNotPruned
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: app, cause: topic_retention}
+            exp_annotations:
+              summary: 'app cannot prune its inbox: a topic outlives the ids, so raise inbox.retention_ms'
+              runbook: docs/operations/runbook.md#inboxisnotpruned
   - name: a replication slot retains WAL
     interval: 1m
     input_series:

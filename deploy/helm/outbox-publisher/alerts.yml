@@ -48,13 +48,37 @@ groups:
           summary: 'A timer of the {{ $labels.source }} outbox is overdue'
           runbook: docs/operations/runbook.md#timersareoverdue
       - alert: SchemaHasDrifted
-        expr: max by (source) (brew_outbox_drift_problems) > 0
+        # The metric also counts gaps, which have their own alert.
+        expr: >-
+          max by (source) (brew_outbox_drift_problems) > 0
+          unless max by (source) (brew_outbox_drift_problems) <= max by (source) (brew_outbox_gaps)
         for: 1m
         labels:
           severity: page
         annotations:
           summary: '{{ $value }} change(s) in the database can stop or misdirect the events of the {{ $labels.source }} outbox'
           runbook: docs/operations/runbook.md#schemahasdrifted
+      - alert: OutboxHasGap
+        expr: max by (source) (brew_outbox_gaps) > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: 'The connector of the {{ $labels.source }} outbox may have missed events'
+          runbook: docs/operations/runbook.md#outboxhasgap
+      - alert: PartitionsAreOverdue
+        expr: max by (source, work, cause) (brew_outbox_overdue_partitions) > 0
+        for: 30m
+        labels:
+          severity: ticket
+        annotations:
+          summary: >-
+            Maintenance has failed to {{ $labels.work }} {{ $value }} partition(s) of the {{ $labels.source }} outbox:
+            {{ if eq $labels.cause "lock" }}it gets no lock, so shorten the transactions or raise upkeep.max_lock_timeout_ms
+            {{- else if eq $labels.cause "unpublished_rows" }}rows are unpublished, so resolve the parked rows
+            {{- else if eq $labels.cause "error" }}a step fails, and outbox-publisher doctor prints its error
+            {{- else }}no run has tried it, so read the publisher's log{{ end }}
+          runbook: docs/operations/runbook.md#partitionsareoverdue
       - alert: SlotKeepsLog
         expr: max by (source) (brew_outbox_slot_lag_bytes) > 1e9
         for: 5m
@@ -121,6 +145,18 @@ groups:
         annotations:
           summary: '{{ $labels.group }} may have missed records'
           runbook: docs/operations/runbook.md#consumerhasgap
+      - alert: InboxIsNotPruned
+        expr: max by (group, cause) (brew_consumer_pruning_failing) > 0
+        for: 1h
+        labels:
+          severity: ticket
+        annotations:
+          summary: >-
+            {{ $labels.group }} cannot prune its inbox:
+            {{ if eq $labels.cause "topic_retention" }}a topic outlives the ids, so raise inbox.retention_ms
+            {{- else if eq $labels.cause "unknown_retention" }}it cannot read a topic's retention, so check its ACLs
+            {{- else }}the delete fails, and brewctl inbox status prints its error{{ end }}
+          runbook: docs/operations/runbook.md#inboxisnotpruned
       - alert: ConsumerIsStopped
         expr: max by (group) (brew_group_stopped) > 0
         for: 2m
