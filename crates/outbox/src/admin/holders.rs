@@ -47,6 +47,11 @@ fn describe(holder: &Row) -> Result<String, DbError> {
 
 /// Describes the open transaction that keeps the watermark far behind, if there is one.
 pub async fn lingering_writer(client: &Client) -> Result<Option<String>, Error> {
+    // A monitoring role may read only some columns, which do not include `xmin`.
+    if client.query_typed("select where has_table_privilege('outbox', 'select')", &[]).await?.is_empty() {
+        return Ok(None);
+    }
+
     let Some(row) = client.query_typed_opt(include_str!("../../sql/lingering_writer.sql"), &[]).await? else {
         return Ok(None);
     };
