@@ -3,7 +3,8 @@
 set -euo pipefail
 
 ALERTS=(OutboxDoesNotFlow NobodyPublishes PublishingFails RowsAreParked SchemaHasDrifted SlotKeepsLog
-    ServiceIsNotReady RecordsFailForTopic NotifyQueueIsFilling CredentialRefreshFails TimersAreOverdue)
+    ServiceIsNotReady RecordsFailForTopic NotifyQueueIsFilling CredentialRefreshFails TimersAreOverdue OutboxHasGap
+    PartitionsAreOverdue)
 
 fail() {
     echo "packaged chart: $1" >&2
