@@ -4,7 +4,7 @@ use opentelemetry::KeyValue;
 use sea_orm::{DatabaseConnection, DbErr, RuntimeErr, sqlx};
 use telemetry::{catalogue, metrics};
 
-/// Shortening the topic's retention is no safe advice, because it can delete unread records.
+/// This does not advise a shorter topic retention, because that can delete unread records.
 pub const TOPIC_RETENTION_FIX: &str = "raise inbox.retention_ms, or set it to 0 to keep the ids forever";
 
 /// A batch locks the offsets of its partitions. The next run updates the rows that this one skips.

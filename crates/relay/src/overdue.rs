@@ -64,7 +64,7 @@ impl<'a> Monitor<'a> {
         self.overdue_since = (!overdue.is_empty()).then(|| self.overdue_since.unwrap_or_else(Instant::now));
         let has_lasted = self.overdue_since.is_some_and(|since| since.elapsed() > GRACE);
 
-        // The oldest partition stands for the others with the same cause.
+        // Only the oldest partition is reported for each cause, to keep the stored findings small.
         overdue.sort_by_key(Labels::of);
         overdue.dedup_by_key(|partition| Labels::of(partition));
         let findings: Vec<_> = overdue.iter().map(|partition| partition.finding(has_lasted)).collect();

@@ -87,9 +87,9 @@ pub(super) struct Checked {
 /// The leaves that may stay outside the publication from now on.
 #[derive(Clone, Copy)]
 pub(super) enum Ignorable<'a> {
-    /// Those that are not known to get events. At a takeover, the connector did not get their rows either.
+    /// The leaves that are not known to get events. At a takeover, the connector did not get their rows either.
     Unexpected,
-    /// Those with one of these names, or whose root has one.
+    /// The listed leaves, and the leaves of the listed partitioned tables.
     Named(&'a [String]),
 }
 
@@ -130,7 +130,7 @@ impl Coverage {
             }
         }
 
-        // A cause that concerns the whole publication explains those of its leaves.
+        // A cause that concerns the whole publication also explains the changes of its leaves.
         if let Err(cause) = catalog.require_inserts() {
             causes = vec![cause];
         } else if self.publication != catalog.publication && !catalog.is_settled {
@@ -287,7 +287,7 @@ impl Catalog {
         }
     }
 
-    /// The transaction id tells this change from an earlier one that an operator has already examined.
+    /// The transaction id distinguishes this change from an earlier one that an operator has examined.
     fn changed_publication(&self) -> Cause {
         let Publication { name, version, .. } = &self.publication;
         format!(

@@ -6,7 +6,7 @@ use tokio_postgres::{Client, error::SqlState, types::PgLsn};
 use super::{
     Progress,
     coverage::Ignorable,
-    leader::LOCK,
+    leader::{LOCK, wal_end},
     not_ready,
     state::{FOREIGN_SLOT_FIX, State},
     takeover::progress_from,
@@ -121,9 +121,4 @@ async fn lock_slot(client: &Client, slot: &str) -> Result<(), Error> {
         locked => locked?,
     };
     Ok(client.batch_execute("set lock_timeout = 0").await?)
-}
-
-async fn wal_end(client: &Client) -> Result<u64, Error> {
-    let row = client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
-    Ok(row.try_get::<_, PgLsn>(0)?.into())
 }

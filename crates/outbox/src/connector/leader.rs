@@ -337,10 +337,14 @@ impl Leader {
         if let Some(first_id) = stored.try_get::<_, Option<i64>>("first_id")? {
             self.watermark = Some(self.watermark.unwrap_or(i64::MAX).min(first_id - 1));
         }
-        let flushed = self.client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
-        let commit_lsn = flushed.try_get::<_, PgLsn>(0)?.into();
+        let commit_lsn = wal_end(&self.client).await?;
         Ok(Checkpoint { lsn: progress.lsn, commit_lsn, stored_at: stored.try_get("stored_at")? })
     }
+}
+
+pub(super) async fn wal_end(client: &Client) -> Result<u64, Error> {
+    let row = client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
+    Ok(row.try_get::<_, PgLsn>(0)?.into())
 }
 
 /// Starts reading the slot at `lsn`, and confirms nothing.

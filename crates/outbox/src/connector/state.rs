@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{Error, SlotState};
 
-/// One more gap stands for all further causes.
+/// Beyond this number, a single extra gap reports that there are further causes.
 const MAX_GAPS: usize = 20;
 
 const GAP_FIX: &str = "note the time so that you can insert the missed events again, and with the publisher's login \
