@@ -34,8 +34,7 @@ const HAS_ROWS: &str = "Partition maintenance is moving rows of the outbox to th
 const ATTACH_LOCKS: &str = "
     set local enable_seqscan = off;
     select from outbox_shard order by shard for update;
-    lock table only outbox in access exclusive mode;
-    lock table outbox_default in access exclusive mode";
+    lock table only outbox, outbox_default in access exclusive mode";
 
 /// All columns except `shard`, which is generated.
 pub(crate) const COLUMNS: &str = "id, aggregate_id, topic, payload, created_at, published_at, event_id, event_type, \

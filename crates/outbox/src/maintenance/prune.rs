@@ -66,11 +66,8 @@ async fn drop_if_expired(
 
     // 2. Lock the parent table and then the partition, because dropping the partition needs both locks. Every session
     //    locks them in this order, which avoids deadlocks.
-    let locks = format!(
-        "set local enable_seqscan = off;
-         lock table only outbox in access exclusive mode;
-         lock table {table} in access exclusive mode"
-    );
+    let locks =
+        format!("set local enable_seqscan = off; lock table only outbox, {table} in access exclusive mode");
     let Some(tx) = run.lock(client, table, &locks).await? else { return Ok(()) };
 
     // 3. Check the rows again. Each subquery must use an index, because the lock now blocks all readers and writers.

@@ -120,10 +120,16 @@ impl Run {
             return Ok(None);
         }
 
+        // `lock_timeout` applies to each table. The statement timeout limits the sum, for which the writers are blocked.
         let statement_timeout = self.options.statement_timeout;
-        let tx = begin_with_timeouts(client, wait, wait + statement_timeout).await?;
+        let tx = begin_with_timeouts(client, wait, wait.max(statement_timeout)).await?;
         match tx.batch_execute(locks).await {
-            Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Some(&SqlState::LOCK_NOT_AVAILABLE | &SqlState::QUERY_CANCELED)
+                ) =>
+            {
                 let cause = self.history.record_timeout(wait, self.waits, self.started_at);
                 self.stop_locking(table, cause, "lock timeout".to_owned());
                 return Ok(None);
