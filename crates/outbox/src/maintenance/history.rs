@@ -18,7 +18,10 @@ const COSTLY_RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) struct History {
     /// The longest wait that has timed out since maintenance last succeeded.
     pub(super) timeout: Option<LockTimeout>,
-    pub(super) failed_move: Option<FailedMove>,
+    /// Rows were moved out of a large default partition, and had to be moved back.
+    pub(super) failed_move: Option<CostlyFailure>,
+    /// The steps that got their lock with a long wait and then failed, by table.
+    pub(super) failed_steps: BTreeMap<String, CostlyFailure>,
     /// Why the last run left a table's work undone.
     pub(super) obstacles: BTreeMap<String, Obstacle>,
     /// The Unix time from which the retention counts, for the old partitions that have not expired yet.
@@ -32,9 +35,8 @@ pub(super) struct LockTimeout {
     at: OffsetDateTime,
 }
 
-/// Rows were moved out of a large default partition, and had to be moved back.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct FailedMove {
+pub(super) struct CostlyFailure {
     pub(super) reason: String,
     #[serde(with = "time::serde::rfc3339")]
     pub(super) at: OffsetDateTime,
@@ -99,8 +101,14 @@ impl History {
         if self.next_wait(waits, now) > wait { Cause::ShortLockWait } else { Cause::LongTransaction }
     }
 
-    pub(super) fn recent_failed_move(&self, now: OffsetDateTime) -> Option<&FailedMove> {
-        self.failed_move.as_ref().filter(|failed| now - failed.at < COSTLY_RETRY_INTERVAL)
+    pub(super) fn recent_failed_move(&self, now: OffsetDateTime) -> Option<&CostlyFailure> {
+        self.failed_move.as_ref().filter(|failed| failed.is_recent(now))
+    }
+}
+
+impl CostlyFailure {
+    pub(super) fn is_recent(&self, now: OffsetDateTime) -> bool {
+        now - self.at < COSTLY_RETRY_INTERVAL
     }
 }
 

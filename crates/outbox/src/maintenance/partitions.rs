@@ -7,7 +7,7 @@ use tokio_postgres::{Client, Error as DbError};
 
 use super::{
     DEFAULT_PARTITION, UNSETTLED, begin_with_timeouts, clock, contention, daily_partitions,
-    history::{Cause, FailedMove},
+    history::{Cause, CostlyFailure},
     partition_name,
     run::Run,
 };
@@ -214,7 +214,7 @@ async fn move_back(client: &Client, run: &mut Run, days: &BTreeSet<Date>) -> Res
     if returned > 0 && run.has_hidden_rows {
         run.report.moved = run.report.moved.saturating_sub(returned);
         run.history.failed_move =
-            Some(FailedMove { reason: failure.unwrap_or_default(), at: clock(client).await? });
+            Some(CostlyFailure { reason: failure.unwrap_or_default(), at: clock(client).await? });
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use tokio_postgres::{
 use super::{
     LockPolicy, MaintenanceOptions, MaintenanceReport, begin_with_timeouts, clock, contention,
     daily_partitions,
-    history::{Cause, History, Obstacle, Waits},
+    history::{Cause, CostlyFailure, History, Obstacle, Waits},
     overdue, partition_name,
 };
 use crate::{Error, admin::holders::lasting_holder};
@@ -28,6 +28,8 @@ pub(super) struct Run {
     waits: Waits,
     lock_wait: Duration,
     locking: Locking,
+    /// The current step's table, if the step got its lock with a long wait.
+    costly_step: Option<String>,
 }
 
 enum Locking {
@@ -62,6 +64,7 @@ impl Run {
             history.obstacles.clear();
         }
         history.retained_since.retain(|table, _| attached.contains(table));
+        history.failed_steps.retain(|_, failed| failed.is_recent(now));
 
         Ok(Self {
             options,
@@ -73,6 +76,7 @@ impl Run {
             waits,
             lock_wait,
             locking: if may_lock { Locking::Allowed } else { Locking::OutsideHour },
+            costly_step: None,
         })
     }
 
@@ -109,6 +113,17 @@ impl Run {
             }
         }
 
+        // A failure of this run does not count, because a failed attach is repeated for each day.
+        let is_costly = self.lock_wait > self.waits.usual;
+        if is_costly
+            && let Some(failed) = self.history.failed_steps.get(table)
+            && failed.at != self.started_at
+        {
+            let reason = format!("{}; beside busy writers, this step is tried once an hour", failed.reason);
+            self.postpone(table, Cause::Error, reason);
+            return Ok(None);
+        }
+
         // A long wait blocks the writers, so first check without a lock that it could succeed.
         let longest = self.waits.longest;
         let wait = if self.has_hidden_rows { longest } else { self.lock_wait };
@@ -138,6 +153,7 @@ impl Run {
         }
 
         tx.batch_execute(&format!("set local statement_timeout = {}", statement_timeout.as_millis())).await?;
+        self.costly_step = is_costly.then(|| table.to_owned());
         Ok(Some(tx))
     }
 
@@ -158,11 +174,16 @@ impl Run {
         table: &str,
         result: Result<T, DbError>,
     ) -> Result<Option<T>, DbError> {
+        let costly_step = self.costly_step.take();
         let Err(error) = result else { return result.map(Some) };
         let refusal = error.as_db_error().filter(|server| server.parsed_severity() == Some(Severity::Error));
         let reason = contention(&error).or(refusal.map(|server| server.message()));
         let Some(reason) = reason else { return Err(error) };
 
+        if let Some(step) = costly_step {
+            let failure = CostlyFailure { reason: reason.to_owned(), at: self.started_at };
+            self.history.failed_steps.insert(step, failure);
+        }
         self.postpone(table, Cause::Error, reason.to_owned());
         Ok(None)
     }

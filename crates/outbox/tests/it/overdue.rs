@@ -107,3 +107,25 @@ async fn outbox_is_locked_only_in_the_chosen_hour_unless_today_has_no_partition(
     database.drop_days().await;
     assert_eq!(run(&database, in_hours(12).await).await.made.len(), 3);
 }
+
+#[tokio::test]
+async fn step_that_fails_after_a_long_wait_does_not_block_the_writers_again() {
+    let database = with_old_partitions(1).await;
+    database.execute("create view archive as table outbox_20200101").await;
+    let holder = database.client().await;
+    holder.batch_execute("begin; lock outbox in access share mode").await.unwrap();
+    assert_eq!(run(&database, POLICY).await.left[0].1, "lock timeout");
+
+    holder.batch_execute("commit").await.unwrap();
+    assert!(run(&database, POLICY).await.left[0].1.ends_with("depend on it"));
+
+    database
+        .execute(
+            "create table outbox_20200102 partition of outbox for values from ('2020-01-02Z') to ('2020-01-03Z')",
+        )
+        .await;
+    let report = run(&database, POLICY).await;
+    let reason = &report.left[0].1;
+    assert!(reason.contains("depend on it") && reason.contains("once an hour"), "{reason}");
+    assert_eq!(report.pruned, [("outbox_20200102".to_owned(), 0)]);
+}
