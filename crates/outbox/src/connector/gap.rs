@@ -116,7 +116,9 @@ async fn lock_slot(client: &Client, slot: &str) -> Result<(), Error> {
 
     match client.execute(&format!("select pg_advisory_lock({LOCK})"), &[&slot]).await {
         Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-            return Err(not_ready("a publisher is still reading the slot", "stop the publishers first"));
+            let fix = "end any other role's session that waits for the slot's advisory lock in pg_locks; if there is \
+                none, stop the publishers first";
+            return Err(not_ready("a publisher is still reading the slot", fix));
         }
         locked => locked?,
     };

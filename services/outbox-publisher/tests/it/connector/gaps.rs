@@ -398,3 +398,28 @@ async fn doctors_fix_lets_the_stream_release_wal_in_a_read_only_database() {
 
     assert_eq!(fixture.published().await, "a=1");
 }
+
+#[tokio::test]
+async fn leader_keeps_its_lock_while_an_unprivileged_role_is_the_first_waiter() {
+    const LOCK: &str = "select pg_advisory_lock(hashtext('brew_connector'), hashtext(current_database()))";
+    const WAITERS: &str = "(select count(*) from pg_stat_activity where wait_event = 'advisory' and datname = current_database())";
+    let fixture = Captured::new("").await;
+    let name = fixture.database.name();
+    let _publisher = fixture.publisher(&[]);
+    fixture.until_confirmed().await;
+    fixture.execute(&format!("{CHANGE_OWNER}; create role {name} login password 'p'")).await;
+    fixture.until_confirmed().await;
+
+    let outsider = format!("{}?user={name}&password=p", fixture.database.url);
+    let mut waiters = Vec::new();
+    for url in [&outsider, &fixture.database.url] {
+        waiters.push(testkit::Service::start("psql", &[url, "-c", LOCK], &[]));
+        fixture.until_true(&format!("{WAITERS} = {}", waiters.len())).await;
+    }
+
+    // The leader checks for waiters after each confirmation.
+    for _ in 0..3 {
+        fixture.until_confirmed().await;
+    }
+    assert_eq!(fixture.database.number(&format!("select {WAITERS}")).await, 2);
+}
