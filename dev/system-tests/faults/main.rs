@@ -5,8 +5,9 @@
 #[path = "../shop/mod.rs"]
 mod shop;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use nix::sys::signal::Signal;
 use shop::{BREW, GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
 use testkit::{Broker, Server};
@@ -80,7 +81,11 @@ async fn other_orders_complete_while_one_in_a_hundred_fails_for_three_minutes() 
     shop.assert_all_complete(10).await;
 
     shop.refuse(INVENTORY, "reservations", "new.order_id like '%00'").await;
-    shop.customers.load(3600, 180 * SECOND).await;
+    // Each customer waits for its response, so a single one falls below the rate on a slow machine.
+    let started = Instant::now();
+    join_all([(); 4].map(|()| shop.customers.load(900, 180 * SECOND))).await;
+    println!("the shop took {:.1} orders a second", 3600.0 / started.elapsed().as_secs_f64());
+
     shop.await_count(ORDERS, "orders where status = 'completed'", 3610 - 36).await;
     let p99 = "
         select (extract(epoch from percentile_disc(0.99) within group (order by at - created_at)) * 1000)::bigint
