@@ -4,12 +4,13 @@ use std::{path::Path, time::Duration};
 
 use futures::future::join_all;
 use testkit::{Service, http_get, run_to_end, until, within};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::common::{PROGRAM, Stage};
 
 const WRITERS: u32 = 12;
-const MAINTAIN: [(&str, &str); 2] = [("BREW__UPKEEP__ENABLED", "true"), ("BREW__UPKEEP__EVERY_MS", "1000")];
+const MAINTAIN: [(&str, &str); 2] = [("BREW__UPKEEP__ENABLED", "true"), ("BREW__UPKEEP__EVERY_MS", "2000")];
 const OLD_PARTITION: &str = "
     create table outbox_20200101 partition of outbox for values from ('2020-01-01Z') to ('2020-01-02Z');
     insert into outbox (aggregate_id, topic, payload, created_at, published_at)
@@ -26,17 +27,24 @@ fn brewctl() -> String {
 /// Returns the number of their events.
 async fn beside_writers(stage: &Stage, delay_ms: u32, work: impl Future<Output = ()>) -> usize {
     let stop = CancellationToken::new();
+    let started = Instant::now();
+    let period = Duration::from_millis(delay_ms.into()) * 11 / 10;
     let write = async |number: u32| {
         let client = stage.database.client().await;
-        let stagger_ms = delay_ms * number / WRITERS;
-        client.batch_execute(&format!("select pg_sleep_for('{stagger_ms} ms')")).await.unwrap();
-
+        let mut next_start = started + period * number / WRITERS;
         let transaction = format!(
             "begin; select outbox_append('writer-{number}', '{}', '1'); select pg_sleep_for('{delay_ms} ms'); commit",
             stage.topic
         );
         let mut committed = 0;
         while !stop.is_cancelled() {
+            // Each writer returns to its own schedule. Otherwise a few lock waits would align all writers, and even
+            // a short wait would then succeed.
+            while next_start < Instant::now() {
+                next_start += period;
+            }
+            sleep_until(next_start).await;
+
             client.batch_execute(&transaction).await.unwrap();
             committed += 1;
         }
@@ -45,7 +53,7 @@ async fn beside_writers(stage: &Stage, delay_ms: u32, work: impl Future<Output =
     let work = async {
         let open = "select count(*) from pg_stat_activity
                      where datname = current_database() and backend_xid is not null";
-        until("the writers", async || (stage.number(open).await >= WRITERS.into()).then_some(())).await;
+        until("the writers", async || (stage.number(open).await > (WRITERS / 2).into()).then_some(())).await;
         work.await;
         stop.cancel();
     };
