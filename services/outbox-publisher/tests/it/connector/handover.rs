@@ -227,6 +227,7 @@ async fn slot_name_can_start_with_a_digit_and_have_the_maximum_length() {
     fixture.execute(&format!("select pg_copy_logical_replication_slot(current_database(), '{slot}')")).await;
     fixture.configure(&format!("slot.name={slot}"));
     fixture.insert(1, &["a"]).await;
+    fixture.command("--dry-run").await.unwrap();
     assert_eq!(fixture.published().await, "a=1");
 
     fixture.configure("");

@@ -85,18 +85,6 @@ async fn objections_prevent_a_takeover_but_do_not_stop_a_deployment() {
 }
 
 #[tokio::test]
-async fn slot_name_can_start_with_a_digit() {
-    let fixture = Captured::new("").await;
-    let slot = format!("1_{}", fixture.database.name());
-    fixture.execute(&format!("select pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
-    fixture.configure(&format!("slot.name={slot}"));
-    fixture.insert(1, &["a"]).await;
-
-    fixture.command("--dry-run").await.unwrap();
-    assert_eq!(fixture.published().await, "a=1");
-}
-
-#[tokio::test]
 async fn span_context_column_continues_the_trace() {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let fixture = Captured::new(&format!(
