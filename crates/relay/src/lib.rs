@@ -48,7 +48,7 @@ pub use turn::{Observer, Published, Turn, TurnError};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The settings are invalid. There is one message for each violated rule. In [`Mode::UntilDrained`], this includes
-    /// a URL that leads to no usable outbox.
+    /// a URL that leads to no usable outbox, or to a stopped stream.
     #[error("invalid relay settings: {}", .0.join("; "))]
     Options(Vec<String>),
     /// A worker panicked, which indicates a bug.

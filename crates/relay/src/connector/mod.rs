@@ -81,7 +81,7 @@ async fn try_takeover(setup: &Config, connector: &Connector) -> Result<Takeover,
 }
 
 /// Publishes the stream and the spill until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the
-/// events from before its start are published.
+/// events from before its start are published, and fails if the stream needs an operator.
 pub(crate) async fn run(
     setup: &Config,
     connector: &Connector,
@@ -90,12 +90,14 @@ pub(crate) async fn run(
     setup.health.not_ready(health_part(setup), "not connected yet");
     let stream_ended = stop.child_token();
     let stream = async {
-        let report = keep_streaming(setup, connector, stop).await;
+        let streamed = keep_streaming(setup, connector, stop).await;
         stream_ended.cancel();
-        Ok(report)
+        Ok(streamed)
     };
     let spill = Config { mode: Mode::Forever, ..setup.clone() };
-    let (mut report, spill_report) = tokio::try_join!(stream, polling::run(&spill, &stream_ended))?;
+    let (streamed, spill_report) = tokio::try_join!(stream, polling::run(&spill, &stream_ended))?;
+
+    let mut report = streamed?;
     report.add(spill_report);
     if !stop.is_cancelled() {
         report.add(polling::run(setup, stop).await?);
@@ -103,7 +105,11 @@ pub(crate) async fn run(
     Ok(report)
 }
 
-async fn keep_streaming(setup: &Config, connector: &Connector, stop: &CancellationToken) -> Report {
+async fn keep_streaming(
+    setup: &Config,
+    connector: &Connector,
+    stop: &CancellationToken,
+) -> Result<Report, Error> {
     let session = setup.options.direct_session(&setup.source);
     let gauges = StreamGauges::new(&setup.source.name);
     let mut sender = sender::Sender::new(setup);
@@ -146,10 +152,25 @@ async fn keep_streaming(setup: &Config, connector: &Connector, stop: &Cancellati
             Ok(Ended::Yielded) => continue,
             Err(error) => error,
         };
+        if setup.mode == Mode::UntilDrained && Box::pin(needs_operator(&session, &error)).await {
+            sender.close().await;
+            return Err(Error::Options(vec![format!("sources.{}: {error}", setup.source.name)]));
+        }
+
         report_failure(setup, &error, &errors);
         stop.run_until_cancelled(sleep(delay)).await;
     }
-    sender.close().await
+    Ok(sender.close().await)
+}
+
+/// Some refusals end by themselves, as in a failover, so the stream's status must confirm the stop.
+async fn needs_operator(session: &outbox::SessionOptions, error: &outbox::Error) -> bool {
+    if !matches!(error, outbox::Error::NotReadyForCdc { .. }) {
+        return false;
+    }
+
+    let Ok(client) = outbox::internal::connect_for_relay(session).await else { return false };
+    matches!(outbox::internal::connector::status(&client).await, Ok(Some(stream)) if stream.is_stopped)
 }
 
 fn report_failure(setup: &Config, error: &outbox::Error, errors: &Repeats) {

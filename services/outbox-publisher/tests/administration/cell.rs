@@ -121,9 +121,23 @@ impl Trial {
             Step::Run(script) => self.site.run(script).await,
             Step::Recipe(heading) => self.site.run(&recipe(&self.site, heading)).await,
             Step::Write => self.write().await,
-            Step::Publish => self.site.run("exec outbox-publisher --exit-when-drained").await,
+            Step::Publish => self.publish().await,
             Step::Doctor => self.follow_doctor().await,
         }
+    }
+
+    /// Only a publisher can find WAL that Postgres cannot decode. It must then fail, and `doctor` must have the fix.
+    async fn publish(&mut self) {
+        const DRAIN: &str = "exec outbox-publisher --exit-when-drained";
+        let output = self.site.try_run(DRAIN).await;
+        if output.status.success() {
+            return;
+        }
+
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("--skip-unreadable"), "{}: {error}", self.cell.name());
+        self.follow_doctor().await;
+        self.site.run(DRAIN).await;
     }
 
     async fn write(&mut self) {

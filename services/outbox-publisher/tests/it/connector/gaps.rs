@@ -71,6 +71,7 @@ async fn missing_slot_stops_the_stream_until_the_gap_is_accepted() {
     fixture.execute("select pg_drop_replication_slot(current_database())").await;
 
     fixture.until_stopped("is missing").await;
+    assert!(fixture.command("--exit-when-drained").await.unwrap_err().contains("accept-gap"));
     assert!(fixture.brewctl("status").await.contains("STOPPED"));
 
     assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
