@@ -135,7 +135,7 @@ impl Run {
             return Ok(None);
         }
 
-        // `lock_timeout` applies to each table. The statement timeout limits the sum, for which the writers are blocked.
+        // `lock_timeout` applies to each table. The statement timeout limits the total wait of the writers.
         let statement_timeout = self.options.statement_timeout;
         let tx = begin_with_timeouts(client, wait, wait.max(statement_timeout)).await?;
         match tx.batch_execute(locks).await {

@@ -403,7 +403,8 @@ async fn doctors_fix_lets_the_stream_release_wal_in_a_read_only_database() {
 #[tokio::test]
 async fn leader_keeps_its_lock_while_an_unprivileged_role_is_the_first_waiter() {
     const LOCK: &str = "select pg_advisory_lock(hashtext('brew_connector'), hashtext(current_database()))";
-    const WAITERS: &str = "(select count(*) from pg_stat_activity where wait_event = 'advisory' and datname = current_database())";
+    const WAITERS: &str = "(select count(*) from pg_stat_activity
+                             where wait_event = 'advisory' and datname = current_database())";
     let fixture = Captured::new("").await;
     let name = fixture.database.name();
     let _publisher = fixture.publisher(&[]);
