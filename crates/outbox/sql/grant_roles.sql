@@ -1,7 +1,7 @@
 -- Transfers ownership of the outbox tables to the outbox role, and grants DML privileges to the service role. The
 -- settings `brew.outbox_role` and `brew.service_role` name these roles. Run this script after the migrations, as the
 -- role that ran them.
--- docs/operations/security.md lists the resulting privileges.
+-- docs/shop/security.md lists the resulting privileges.
 --
 -- The script blocks readers and writers only while it changes a table's owner. A repeated run changes no owner, so it
 -- blocks nothing. If a table stays locked, the script fails with lock_not_available, changes nothing and can be

@@ -23,7 +23,7 @@ enum Command {
     Serve,
     /// Apply the database migrations, then exit.
     Migrate {
-        /// Grant this role what the running service needs, without DDL rights (docs/operations/security.md).
+        /// Grant this role what the running service needs, without DDL rights (docs/shop/security.md).
         #[arg(long, requires = "outbox_role")]
         service_role: Option<String>,
         /// Make this role the owner of the outbox tables, so that its members can maintain the partitions.

@@ -1,4 +1,4 @@
--- Creates the least-privilege roles and the databases of the three services. docs/operations/security.md describes the roles.
+-- Creates the least-privilege roles and the databases of the three services. docs/shop/security.md describes the roles.
 -- Run it with psql 15 or later, as a superuser or as an administrator with CREATEROLE and CREATEDB.
 --
 -- Each new login role takes its password from the environment. Existing roles keep their passwords, and existing

@@ -221,7 +221,7 @@ async fn transaction_that_is_open_while_its_bridge_is_upgraded_can_commit() {
     assert_eq!(database.number("select count(*) from box.outbox where topic <> '(unmapped)'").await, 4);
 }
 
-/// The statements are those of "Roll back to 1.1.0" in `docs/operations/upgrade.md`.
+/// The statements are those of "Roll back to 1.1.0" in `docs/operations/older-upgrades.md`.
 #[tokio::test]
 async fn bridge_with_the_single_trigger_of_a_rollback_appends_each_row_once() {
     let database = testkit::database(Vec::new()).await;

@@ -1,4 +1,4 @@
-"""Checks the database roles of docs/operations/security.md on a real Postgres server.
+"""Checks the database roles of docs/shop/security.md on a real Postgres server.
 
 BREW_TEST_POSTGRES is a superuser's URL, and BREW_TEST_KAFKA lists the brokers. The tests create and drop the shop's
 roles and databases, so they refuse a server that already has any of them.
