@@ -297,9 +297,9 @@ test-manual: $(VENV)/ready ## Run the commands of the README, the tutorial and t
 	@BREW_BIN=$(TARGET)/debug $(PYTEST) -o faulthandler_timeout=3900 dev/system-tests/manual \
 	    --logs=$(TARGET)/manual-logs --cases='$(or $(CASES),^(?!slow_))'
 
-test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
+test-orms: $(VENV)/ready ## Test the Django, Alembic and TypeORM recipes from docs/outbox/orms.md
 	@$(BUILD_TESTED)
-	@PYTHON=$(VENV)/python PUBLISHER=$(TARGET)/debug/outbox-publisher BREW_KAFKA=embedded \
+	@PYTHON=$(VENV)/python BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded \
 	    $(BREW) local run --profile orms --fast -- dev/system-tests/orms.sh
 
 $(DEBEZIUM)/ready: deploy/debezium/pom.xml
@@ -431,7 +431,9 @@ lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@MYPYPATH=dev $(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(VENV)/ruff check --no-cache dev/compat install && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat install
 	@$(VENV)/ruff check --no-cache $(EXAMPLES) docs/outbox/orms services/outbox-publisher/tests/debezium
-	@$(VENV)/mypy --strict --ignore-missing-imports --allow-subclassing-any --exclude 'tests\.py$$' --cache-dir $(TARGET)/mypy docs/outbox/orms/django
+	@$(VENV)/mypy --strict --ignore-missing-imports --allow-subclassing-any --allow-untyped-decorators \
+	    --exclude 'tests\.py$$' --cache-dir $(TARGET)/mypy docs/outbox/orms/django
+	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy docs/outbox/orms/alembic
 	@$(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(EXAMPLES)
 
 lint-workflows: ## Check the GitHub workflows (needs actionlint)

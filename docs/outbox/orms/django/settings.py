@@ -17,3 +17,11 @@ DATABASES = {
     }
 }
 INSTALLED_APPS = ["ratings"]
+MIDDLEWARE = ["django.middleware.common.CommonMiddleware", "django.middleware.csrf.CsrfViewMiddleware"]
+ROOT_URLCONF = "urls"
+SECRET_KEY = "only-for-this-example"
+TEST_RUNNER = "runner.BrewRunner"
+
+# Include the host of the receiver's URL. In Kubernetes, that is the name of the application's Service.
+ALLOWED_HOSTS = ["127.0.0.1", "ratings"]
+BREW_HANDLER_TOKEN = os.environ.get("BREW__HANDLER__TOKEN", "")

@@ -1,5 +1,5 @@
 import { DataSource } from "typeorm";
-import { Brew1700000000001, Rating1700000000002 } from "./migrations";
+import { Rating1700000000002 } from "./migrations";
 import { Rating } from "./ratings";
 
 export const database = new DataSource({
@@ -8,5 +8,5 @@ export const database = new DataSource({
   // Keeps TypeORM out of the schema brew, even if the role is also named brew.
   extra: { options: "-c search_path=public" },
   entities: [Rating],
-  migrations: [Brew1700000000001, Rating1700000000002],
+  migrations: [Rating1700000000002],
 });

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { after, before, beforeEach, test } from "node:test";
 import { database } from "./data-source";
 import { append, rate, Rating } from "./ratings";
@@ -6,10 +7,15 @@ import { append, rate, Rating } from "./ratings";
 // The tests drop the application's tables, so they never use DATABASE_URL.
 assert(process.env.TEST_DATABASE_URL, "set TEST_DATABASE_URL to a scratch database");
 database.setOptions({ url: process.env.TEST_DATABASE_URL });
+const brewUrl = new URL(process.env.TEST_DATABASE_URL);
+brewUrl.searchParams.set("schema", "brew");
 
 let lastId: string;
 
-before(() => database.initialize());
+before(async () => {
+  execFileSync("brewctl", ["migrate", "--url", brewUrl.href]);
+  await database.initialize();
+});
 after(() => database.destroy());
 beforeEach(async () => {
   await database.dropDatabase(); // Leaves the schema brew, with the events of earlier tests.

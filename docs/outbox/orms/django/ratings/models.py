@@ -9,6 +9,11 @@ class Rating(models.Model):
     stars = models.IntegerField()
 
 
+class Reward(models.Model):
+    id = models.BigAutoField(primary_key=True)
+    customer = models.TextField()
+
+
 def append(aggregate_id: str, topic: str, payload: dict[str, object], event_type: str) -> None:
     if not connection.in_atomic_block:
         raise RuntimeError("call append() inside transaction.atomic()")

@@ -2,7 +2,6 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-    dependencies = (("ratings", "0001_brew"),)
     operations = (
         migrations.CreateModel(
             name="Rating",
@@ -10,6 +9,13 @@ class Migration(migrations.Migration):
                 ("id", models.TextField(primary_key=True, serialize=False)),
                 ("customer", models.TextField()),
                 ("stars", models.IntegerField()),
+            ],
+        ),
+        migrations.CreateModel(
+            name="Reward",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("customer", models.TextField()),
             ],
         ),
     )

@@ -1,7 +1,0 @@
-from pathlib import Path
-
-from django.db import migrations
-
-
-class Migration(migrations.Migration):
-    operations = (migrations.RunSQL(Path(__file__).with_suffix(".sql").read_text()),)
