@@ -422,6 +422,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 DEV_PYTHON := dev/harness dev/soak dev/bench dev/system-tests
 DEPLOY_CHECKS := $(wildcard deploy/*.py) $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py $(wildcard docs/outbox/handlers/*.py docs/quickstart/*.py)
+EXAMPLES += $(wildcard docs/outbox/schema-registry/*.py)
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run .ci/group dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh
