@@ -38,15 +38,21 @@ where
     tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let (reporter, health_service) = tonic_health::server::health_reporter();
     reporter.set_serving::<S>().await;
+    // Without these names, reflection would list the services of all the shop's programs.
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .with_service_name(S::NAME)
+            .with_service_name(tonic_health::pb::health_server::SERVICE_NAME)
     };
     let server = grpc::server(Duration::from_millis(timeout_ms))
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?)
+        .add_service(reflection().with_service_name("grpc.reflection.v1.ServerReflection").build_v1()?)
+        .add_service(
+            reflection().with_service_name("grpc.reflection.v1alpha.ServerReflection").build_v1alpha()?,
+        )
         .add_service(api);
     let stopped = grpc::shutdown_signal::<S>(reporter, shutdown);
     match guard.tls() {

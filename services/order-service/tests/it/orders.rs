@@ -104,7 +104,11 @@ async fn grpc_health_and_reflection_services_both_report_the_order_service() {
         .into_inner();
     let answer = answers.next().await.unwrap().unwrap().message_response.unwrap();
     let MessageResponse::ListServicesResponse(list) = answer else { panic!("unexpected response") };
-    assert!(list.service.iter().any(|service| service.name == "brew.order.v1.OrderService"));
+    let names = Vec::from_iter(list.service.iter().map(|service| service.name.as_str()));
+    assert_eq!(
+        names,
+        ["brew.order.v1.OrderService", "grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"]
+    );
 }
 
 #[tokio::test]
