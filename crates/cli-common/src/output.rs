@@ -6,15 +6,31 @@ use std::{
 };
 
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
+use telemetry::internal::escape_controls;
+
+const GREEN: &str = "\u{1b}[32m";
+const RED: &str = "\u{1b}[31m";
+const PLAIN: &str = "\u{1b}[0m";
 
 /// Prints one line of the result to standard output. A closed pipe, as in `brewctl ... | head`, is ignored.
 pub fn line(text: impl Display) {
-    let _closed = writeln!(std::io::stdout().lock(), "{text}");
+    let _closed = writeln!(std::io::stdout().lock(), "{}", for_terminal(text));
 }
 
 /// Prints a progress message, warning or error to standard error.
 pub fn note(text: impl Display) {
-    let _closed = writeln!(std::io::stderr().lock(), "{text}");
+    let _closed = writeln!(std::io::stderr().lock(), "{}", for_terminal(text));
+}
+
+/// Escapes the control characters, apart from the colours of [`verdict`].
+fn for_terminal(text: impl Display) -> String {
+    let text = text.to_string();
+    let colours = [GREEN, RED, PLAIN].into_iter().filter(|colour| text.contains(colour) && has_colours());
+    colours.fold(escape_controls(&text), |escaped, colour| escaped.replace(&escape_controls(colour), colour))
+}
+
+fn has_colours() -> bool {
+    std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }
 
 /// Creates an empty table in the style that all commands use.
@@ -34,11 +50,7 @@ pub fn align_numbers(table: &mut Table) {
 /// Colours `text` green if `good` is true, and red otherwise. Adds no colour if standard output is not a terminal or
 /// `NO_COLOR` is set.
 pub fn verdict(text: &str, good: bool) -> String {
-    if std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none() {
-        format!("\u{1b}[{}m{text}\u{1b}[0m", if good { "32" } else { "31" })
-    } else {
-        text.to_owned()
-    }
+    if has_colours() { format!("{}{text}{PLAIN}", if good { GREEN } else { RED }) } else { text.to_owned() }
 }
 
 /// Replaces control characters with spaces, so that text from a database or Kafka cannot send escape sequences to the

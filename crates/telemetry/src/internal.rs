@@ -4,7 +4,10 @@ use std::cmp::Reverse;
 
 use reqwest::{Response, Url};
 
-pub use crate::{event_type::record_event_type, init::PLAIN_LOGS, repeats::Repeats, send_span::record_send};
+pub use crate::{
+    event_type::record_event_type, init::PLAIN_LOGS, repeats::Repeats, send_span::record_send,
+    terminal::escape_controls,
+};
 
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 const START_CHARS: usize = 200;

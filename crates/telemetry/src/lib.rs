@@ -16,6 +16,7 @@ mod repeats;
 pub mod rpc;
 mod send_span;
 pub mod spans;
+mod terminal;
 
 pub use init::{Error, Guard, flush_spans, init, init_traces, init_traces_to};
 

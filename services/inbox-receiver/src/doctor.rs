@@ -53,7 +53,11 @@ enum Passed {
 
 pub(crate) async fn run(settings: anyhow::Result<&Settings>, json: bool) -> anyhow::Result<()> {
     let findings = check_all(settings).await.unwrap_or_else(|error| vec![finding("settings", Err(error))]);
-    writeln!(std::io::stdout(), "{}", Finding::format_all(&findings, json))?;
+    writeln!(
+        std::io::stdout(),
+        "{}",
+        telemetry::internal::escape_controls(&Finding::format_all(&findings, json))
+    )?;
 
     let problems = findings.iter().filter(|finding| finding.level == Level::Problem).count();
     ensure!(problems == 0, "{problems} problem(s) found");
