@@ -1,10 +1,35 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
+use crate::ConnectionString;
 pub use crate::{
     connection_string::schema::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
     failure::{is_event_error, sqlstate},
     traced::TracedStatement,
 };
+
+/// The variable in which `brewctl dev` passes the URL of its own database, with Brew's schema.
+pub const DEV_URL: &str = "BREW_DEV_URL";
+
+/// Returns `DATABASE_URL`. If that is the database of `brewctl dev`, adds Brew's schema. The variable itself lacks the
+/// schema, because the application's driver would refuse it.
+#[must_use]
+pub fn url_from_environment() -> Option<String> {
+    let url = std::env::var("DATABASE_URL").ok()?;
+    let with_schema = std::env::var(DEV_URL).ok().filter(|dev| dev.starts_with(&format!("{url}?schema=")));
+    Some(with_schema.unwrap_or(url))
+}
+
+/// Whether two URLs name one database in the same way. Their logins and schemas can differ.
+#[must_use]
+pub fn is_same_database(one: &str, other: &str) -> bool {
+    let address = |url: &str| {
+        let url: ConnectionString = url.parse().ok()?;
+        let port = url.get("port").or(Some("5432"));
+        let name = url.get("dbname").or(url.get("user"));
+        Some([url.get("host"), url.get("hostaddr"), port, name].map(|part| part.map(str::to_owned)))
+    };
+    address(one).is_some_and(|one| Some(one) == address(other))
+}
 
 /// Replaces `:incarnation` in `sql` with the query that detects a restart or a restore of the database.
 #[must_use]

@@ -3,7 +3,7 @@
 pub use crate::service_command::service_command;
 
 pub mod dev {
-    pub use crate::dev::{Args, run};
+    pub use crate::dev::{Args, Running, run};
 }
 
 pub mod local {

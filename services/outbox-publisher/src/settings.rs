@@ -259,8 +259,8 @@ fn read_with_default_source(
 ) -> Result<AllSettings, settings::Error> {
     let configured = read(file, std::env::vars())?;
     let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());
-    let url = match (std::env::var("DATABASE_URL"), connector) {
-        (Ok(url), _) if !has_url => url,
+    let url = match (database::internal::url_from_environment(), connector) {
+        (Some(url), _) if !has_url => url,
         (_, Some(connector)) if !has_url => connector
             .database_url()
             .map_err(|why| invalid("DATABASE_URL", format_args!("is unset, and {why}")))?,

@@ -31,6 +31,7 @@ use children::Children;
 use handler::Handler;
 use programs::Programs;
 use servers::{Addresses, Given};
+pub use workspace::Running;
 use workspace::{CONSOLE_URL, Workspace};
 
 /// The name of the local database, of a new outbox, and of the default consumer.
@@ -131,6 +132,7 @@ async fn serve(
     let console_port = port_or_free(workspace.previous_port(CONSOLE_URL))?;
     let console_url = format!("http://127.0.0.1:{console_port}");
     let token = workspace.save_variables(addresses, consumer, &console_url)?;
+    let _running = workspace.mark_running().await?;
 
     let programs = Programs { addresses, token: &token };
     programs.migrate().await?;

@@ -91,6 +91,7 @@ impl Programs<'_> {
         command.env("DATABASE_URL", plain_url(url));
         // The application's tests call `brewctl outbox wait`, which needs the schema.
         command.env("BREW_OUTBOX_URL", url);
+        command.env(database::internal::DEV_URL, url);
         command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
         command.env("CONSUMER_NAME", consumer);
         command.env(TOKEN, self.token);

@@ -144,14 +144,31 @@ async fn create_database(server: &str, schema: Option<&str>) -> anyhow::Result<S
         client.batch_execute(&format!("create database {APPLICATION}")).await?;
     }
 
-    if let Some(schema) = schema {
-        // Every command then finds Brew's tables with the plain URL. The application's new tables stay in `public`.
-        let quoted: String = client.query_one("select quote_ident($1)", &[&schema]).await?.try_get(0)?;
-        client
-            .batch_execute(&format!("alter database {APPLICATION} set search_path = public, {quoted}"))
-            .await?;
+    if schema.is_some() {
+        pin_search_path(&client).await?;
     }
     Ok(operations::database_url(server, APPLICATION)?.replacen("postgres:", "postgresql:", 1))
+}
+
+/// Hides Brew's schema from the application, as in production. By default, the role `brew` would see the schema `brew`.
+/// A search path from an earlier version stays, because the application may depend on it.
+async fn pin_search_path(client: &tokio_postgres::Client) -> anyhow::Result<()> {
+    let sql = "
+        select setting from pg_db_role_setting join pg_database d on d.oid = setdatabase, unnest(setconfig) setting
+         where datname = $1 and setrole = 0 and starts_with(setting, 'search_path=')";
+    let row = client.query_opt(sql, &[&APPLICATION]).await?;
+
+    match row.as_ref().map(|row| row.try_get("setting")).transpose()? {
+        None => {
+            client.batch_execute(&format!("alter database {APPLICATION} set search_path = public")).await?
+        }
+        Some("search_path=public") => {}
+        Some(setting) => note(format_args!(
+            "warning: this database has {setting}, so SQL without Brew's schema may work only here; to change \
+             that, run: alter database {APPLICATION} set search_path = public"
+        )),
+    }
+    Ok(())
 }
 
 pub(super) async fn reset(workspace: &Workspace, given: &Given) -> anyhow::Result<()> {

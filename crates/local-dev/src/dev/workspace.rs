@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use cli_common::profile::{Profile, state_root};
+use database::internal::DEV_URL;
 use uuid::Uuid;
 
 use super::{programs::plain_url, servers::Addresses};
@@ -17,6 +18,35 @@ use crate::local::own;
 
 pub(super) const TOKEN: &str = "BREW__HANDLER__TOKEN";
 pub(super) const CONSOLE_URL: &str = "BREW_CONSOLE_URL";
+
+const VARIABLES_FILE: &str = "dev.env";
+
+/// The servers of the `brewctl dev` that runs in this folder. A server that the user has given is unknown.
+#[derive(Default)]
+pub struct Running {
+    /// The database's URL, with Brew's schema.
+    pub url: Option<String>,
+    pub brokers: Option<String>,
+}
+
+impl Running {
+    pub fn find() -> Self {
+        let path = state_root().join(VARIABLES_FILE);
+        let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        if !File::open(&path).is_ok_and(is_locked) {
+            return Self::default();
+        }
+
+        let mut variables = read_variables(&path);
+        Self { url: variables.remove(DEV_URL), brokers: variables.remove("KAFKA_BROKERS") }
+    }
+}
+
+fn read_variables(path: &Path) -> BTreeMap<String, String> {
+    let script = std::fs::read_to_string(path).unwrap_or_default();
+    let assignments = script.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
+    assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
 
 pub(super) struct Workspace {
     pub(super) profile: Profile,
@@ -52,12 +82,10 @@ impl Workspace {
         let profile = Profile::named("application");
         claim(&root, &profile)?;
 
-        let variables_file = root.join("dev.env");
-        let script = std::fs::read_to_string(&variables_file).unwrap_or_default();
-        let assignments = script.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
+        let variables_file = root.join(VARIABLES_FILE);
         Ok(Self {
             profile,
-            previous: assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            previous: read_variables(&variables_file),
             variables_file,
             children_file: root.join("dev.pids"),
             _lock: lock,
@@ -91,6 +119,7 @@ impl Workspace {
         let own_url = addresses.database.if_own().map(plain_url);
         let variables = [
             ("DATABASE_URL", own_url.as_deref()),
+            (DEV_URL, addresses.database.if_own()),
             ("KAFKA_BROKERS", addresses.brokers.if_own()),
             ("CONSUMER_NAME", Some(consumer)),
             (CONSOLE_URL, Some(console_url)),
@@ -105,6 +134,12 @@ impl Workspace {
             }
         }
         Ok(given_token.unwrap_or(own_token))
+    }
+
+    /// [`Running::find`] trusts the saved variables until the returned file is closed.
+    pub(super) async fn mark_running(&self) -> anyhow::Result<File> {
+        let file = File::open(&self.variables_file)?;
+        Ok(tokio::task::spawn_blocking(|| file.lock().map(|()| file)).await??)
     }
 }
 
