@@ -49,7 +49,7 @@ pub(crate) struct Flags {
 #[derive(Deserialize)]
 pub(crate) struct Settings {
     pub(crate) consumer: String,
-    topics: String,
+    topics: Vec<String>,
     /// A Unix time in milliseconds.
     #[serde(deserialize_with = "past_time")]
     pub(crate) start_from: Option<i64>,
@@ -100,15 +100,15 @@ impl Flags {
         let defaults: Value = settings::load(DEFAULTS, None, [])?;
         let given: Value = settings::load(DEFAULTS, file, std::env::vars())?;
         let fallback =
-            |path, name| std::env::var(name).ok().filter(|_| given.pointer(path) == defaults.pointer(path));
+            |path, value: Option<String>| value.filter(|_| given.pointer(path) == defaults.pointer(path));
         let overrides = [
             ("BREW__CONSUMER", self.consumer),
             ("BREW__TOPICS", Some(self.topic.join(",")).filter(|list| !list.is_empty())),
             ("BREW__START_FROM", self.start_from),
             ("BREW__HANDLER__URL", self.url),
             ("BREW__HANDLER__BATCH", self.batch.map(|size| size.to_string())),
-            ("BREW__DATABASE__URL", fallback("/database/url", "DATABASE_URL")),
-            ("BREW__KAFKA__BROKERS", fallback("/kafka/brokers", "KAFKA_BROKERS")),
+            ("BREW__DATABASE__URL", fallback("/database/url", database::internal::url_from_environment())),
+            ("BREW__KAFKA__BROKERS", fallback("/kafka/brokers", std::env::var("KAFKA_BROKERS").ok())),
         ];
         let overrides = overrides.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let loaded = settings::load(DEFAULTS, file, std::env::vars().chain(overrides));
@@ -119,7 +119,7 @@ impl Flags {
 
 impl Settings {
     pub(crate) fn topics(&self) -> Vec<String> {
-        self.topics.split(',').map(|name| name.trim().to_owned()).collect()
+        self.topics.clone()
     }
 
     pub(crate) fn policy(&self) -> Policy {
@@ -142,6 +142,7 @@ impl Settings {
             "set DATABASE_URL to the application's database"
         );
         ensure!(topic::is_name(&self.consumer), "--consumer {NAME}");
+        ensure!(!self.topics.is_empty(), "--topic {NAME}");
         for name in self.topics() {
             ensure!(topic::is_name(&name), "--topic {NAME}");
             let dead_letters = topic::dead_letter(&name, &self.consumer);
