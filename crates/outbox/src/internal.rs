@@ -16,7 +16,7 @@ pub use crate::{
     install::{
         drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
         install_sql_for_url,
-        privileges::{grant_publisher, grant_publisher_sql, missing_grants},
+        privileges::{grant_publisher_sql, grant_role_sql, missing_grants, run_grants},
     },
     maintenance::{
         LockPolicy, Overdue, maintain, overdue_partitions, recent_overdue, require_all_rows, store_overdue,

@@ -36,8 +36,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Create, upgrade or repair the outbox tables and bridges in every source database. Use this if your application
-    /// does not run Brew's migrations itself.
+    /// Create, upgrade or repair the outbox tables and bridges in every source database.
     Migrate(outbox_publisher::MigrateOptions),
     /// Publish from an outbox table that your application already has, without changing its writers.
     ///

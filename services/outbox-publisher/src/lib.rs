@@ -15,6 +15,7 @@ mod doctor;
 mod error;
 mod migrate;
 mod names;
+mod neighbours;
 mod output;
 mod publish;
 mod setup_cdc;

@@ -14,7 +14,7 @@ use tokio_postgres::Client;
 
 use crate::{
     error::Error,
-    names,
+    names, neighbours,
     output::print_line,
     settings::{Settings, SourceSettings},
 };
@@ -34,6 +34,9 @@ const OWNS_INBOX: &str = "
     select exists (select from pg_class
                     where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
            or exists (select from pg_proc where oid = to_regproc('inbox_accept') and pg_has_role(proowner, 'usage'))";
+
+const SECOND_OUTBOX_FIX: &str = "To create a second outbox, omit --no-second-outbox, or \
+    set migration.allowSecondOutbox in the Helm chart";
 
 pub(crate) const HIDDEN_TABLE_FIX: &str =
     "if the application uses that role, give Brew another schema, or set the role's search_path";
@@ -65,6 +68,20 @@ pub struct MigrateOptions {
     /// partitions. The previous owner must then be a member of the role.
     #[arg(long, value_name = "ROLE", conflicts_with = "no_outbox")]
     pub publisher_role: Option<String>,
+    /// Grant this role what an application needs to append and accept events.
+    #[arg(long, value_name = "ROLE")]
+    pub app_role: Option<String>,
+    /// Grant this role what inbox-receiver needs.
+    #[arg(long, value_name = "ROLE")]
+    pub receiver_role: Option<String>,
+    /// Grant this role what brewctl and the console need in the inbox.
+    ///
+    /// To operate the outbox too, the role must be a member of the publisher's role.
+    #[arg(long, value_name = "ROLE")]
+    pub operator_role: Option<String>,
+    /// Refuse to create an outbox beside one that no source names.
+    #[arg(long, env = "BREW_NO_SECOND_OUTBOX", conflicts_with = "sql")]
+    pub no_second_outbox: bool,
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -74,7 +91,33 @@ pub struct MigrateOptions {
     pub sql: bool,
 }
 
+/// The script that grants one role its privileges.
+struct Grant {
+    sql: String,
+    effect: String,
+}
+
 impl MigrateOptions {
+    fn grants(&self, settings: &Settings, url: &str) -> Vec<Grant> {
+        let publisher = self.publisher_role.as_ref().map(|role| Grant {
+            sql: internal::grant_publisher_sql(role, url, settings.upkeep.enabled),
+            effect: format!("the role {role} can publish"),
+        });
+        let grant = |job, role: &Option<String>| {
+            role.as_ref().map(|role| Grant {
+                sql: internal::grant_role_sql(role, job, url, !self.no_outbox),
+                effect: format!("the role {role} has the {job}'s privileges"),
+            })
+        };
+
+        let others = [
+            grant("app", &self.app_role),
+            grant("receiver", &self.receiver_role),
+            grant("operator", &self.operator_role),
+        ];
+        publisher.into_iter().chain(others.into_iter().flatten()).collect()
+    }
+
     fn migrations(&self, outbox_name: &str, has_inbox: bool) -> Vec<Migration> {
         let mut all = if self.no_outbox { Vec::new() } else { outbox::migrations(outbox_name) };
         all.extend(inbox::migrations().into_iter().filter(|_| self.inbox || has_inbox));
@@ -116,9 +159,7 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
             options.migrations(&options.name.clone().unwrap_or_else(|| names::derive(source)), false);
         let url = first.map_or("", |(_, source)| source.url.expose_secret());
         print_line(internal::install_sql_for_url(&migrations, url));
-        if let Some(role) = &options.publisher_role {
-            print_line(internal::grant_publisher_sql(role, url, settings.upkeep.enabled));
-        }
+        options.grants(&settings, url).iter().for_each(|grant| print_line(&grant.sql));
         return Ok(());
     }
     settings.validate()?;
@@ -130,13 +171,7 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
     let mut failures = Vec::new();
     for (name, source) in &settings.sources {
         match migrate_source(&settings, name, source, options).await {
-            Ok(differences) if differences.is_empty() => {}
-            Ok(differences) => {
-                failures.push((
-                    name,
-                    format!("the table outbox cannot be adopted:\n  {}", differences.join("\n  ")),
-                ));
-            }
+            Ok(refusal) => failures.extend(refusal.map(|why| (name, why))),
             Err(error) => failures.push((name, telemetry::chain(&error))),
         }
     }
@@ -145,15 +180,14 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
     Err(Error::of_source(name, &format!("{why}{others}")))
 }
 
-/// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns an empty list on
-/// success. If the table cannot be adopted, returns the schema differences that prevent it, followed by suggested
-/// `bridge` commands.
+/// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns the reason if it
+/// refuses to adopt the table or to create a second outbox.
 async fn migrate_source(
     settings: &Settings,
     name: &str,
     source: &SourceSettings,
     options: &MigrateOptions,
-) -> Result<Vec<String>, outbox::Error> {
+) -> Result<Option<String>, outbox::Error> {
     let url = settings.direct_session(source).url;
     let mut client = outbox::internal::connect_for_command(&url).await?;
     if !options.dry_run {
@@ -161,6 +195,12 @@ async fn migrate_source(
     }
     if !options.no_outbox {
         warn_of_hidden_tables(&client, source).await?;
+        if let Some(objection) = second_outbox(&client, settings, name).await? {
+            if options.no_second_outbox {
+                return Ok(Some(format!("{objection}. {SECOND_OUTBOX_FIX}")));
+            }
+            print_line(format_args!("{name}: warning: {objection}"));
+        }
     }
     let outbox_name = new_outbox_name(&client, name, options.name.as_deref()).await?;
     let migrations =
@@ -173,7 +213,10 @@ async fn migrate_source(
         match found {
             Table::Unsuitable(mut differences) => {
                 differences.extend(internal::guesses(&client).await?.iter().map(suggest));
-                return Ok(differences);
+                return Ok(Some(format!(
+                    "the table outbox cannot be adopted:\n  {}",
+                    differences.join("\n  ")
+                )));
             }
             Table::Adoptable { rows, pending, .. } => print_line(format_args!(
                 "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as \
@@ -188,7 +231,7 @@ async fn migrate_source(
     if options.dry_run {
         print_line(format_args!("{name}: would apply {} migration(s)", missing.len()));
         drift.iter().for_each(|drift| print_line(format_args!("{name}: {drift}; fix: {}", drift.fix)));
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let schema = internal::own_schema(&client, &url).await?;
     let creates_outbox = !options.no_outbox && drift.is_empty() && !has_outbox(&client).await?;
@@ -199,9 +242,9 @@ async fn migrate_source(
     if !missing.is_empty() {
         print_line(format_args!("{name}: applied {} migration(s)", missing.len()));
     }
-    if let Some(role) = &options.publisher_role {
-        internal::grant_publisher(&client, role, &url, settings.upkeep.enabled).await?;
-        print_line(format_args!("{name}: the role {role} can publish"));
+    for Grant { sql, effect } in options.grants(settings, &url) {
+        internal::run_grants(&client, &sql).await?;
+        print_line(format_args!("{name}: {effect}"));
     }
     repair_bridges(&mut client, name).await?;
     let remaining = internal::drift(&client).await?;
@@ -215,7 +258,28 @@ async fn migrate_source(
         0 => format!("{name}: the schema is up to date"),
         count => format!("{name}: the migrations are applied, but {count} difference(s) remain"),
     });
-    Ok(Vec::new())
+    Ok(None)
+}
+
+/// Describes the risk if the source `name` is about to get an outbox beside one that no source names.
+async fn second_outbox(
+    client: &Client,
+    settings: &Settings,
+    name: &str,
+) -> Result<Option<String>, outbox::Error> {
+    let is_tenant = name.contains('/');
+    if is_tenant || has_outbox(client).await? {
+        return Ok(None);
+    }
+
+    let schemas = neighbours::schemas(client, settings, &settings.sources[name]).await?;
+    Ok((!schemas.is_empty()).then(|| {
+        format!(
+            "this database already has an outbox (schema: {:.200}), and this URL leads to another one. The URL's \
+             ?schema= must name the schema that your application writes to",
+            schemas.join(", ")
+        )
+    }))
 }
 
 /// Takes a lock for the rest of the session, because the choice of a name and an adoption span several transactions.

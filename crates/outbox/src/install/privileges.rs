@@ -1,4 +1,4 @@
-//! Finds and grants the privileges that a publisher's role needs.
+//! Finds and grants the privileges that the roles of a deployment need.
 
 use tokio_postgres::Client;
 
@@ -35,11 +35,26 @@ pub fn grant_publisher_sql(role: &str, url: &str, maintains: bool) -> String {
     format!("do {};\n", quoted(&body))
 }
 
-/// Runs the script from [`grant_publisher_sql`], and retries it while a table is in use.
+/// Returns a script that grants `role` what the `job` needs, which is `app`, `receiver` or `operator`. Unless
+/// `with_outbox` is true, it covers only the inbox.
+#[must_use]
+pub fn grant_role_sql(role: &str, job: &str, url: &str, with_outbox: bool) -> String {
+    let body = format!(
+        "\ndeclare\n    grantee name := {};\n    job text := {};\n    own_schema text := {};\n    \
+         with_outbox boolean := {with_outbox};\n{}",
+        quoted(role),
+        quoted(job),
+        schema_sql(url),
+        include_str!("../../sql/grant_role.sql")
+    );
+    format!("do {};\n", quoted(&body))
+}
+
+/// Runs a script of grants, and retries it while a table is in use.
 ///
 /// # Errors
 /// Returns an error if this login cannot grant a privilege. Nothing has changed then.
-pub async fn grant_publisher(client: &Client, role: &str, url: &str, maintains: bool) -> Result<(), Error> {
-    let sql = database::session::transaction_sql() + &grant_publisher_sql(role, url, maintains);
+pub async fn run_grants(client: &Client, script: &str) -> Result<(), Error> {
+    let sql = database::session::transaction_sql() + script;
     super::retry_on_locks(|| client.batch_execute(&sql)).await
 }
