@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// With the relay's `application_name`, these connections would count as running publishers.
-const APPLICATION: &str = "brew-doctor";
+pub(super) const APPLICATION: &str = "brew-doctor";
 
 pub(super) struct Connections {
     /// A connection to `direct_url`.

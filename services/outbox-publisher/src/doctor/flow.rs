@@ -22,7 +22,7 @@ use super::{query::texts, report::Report};
 
 /// A row counts as late once it has been pending for this many seconds. The alert `OutboxDoesNotFlow` uses the same
 /// limit.
-const LATE_SECONDS: f64 = 60.0;
+pub(super) const LATE_SECONDS: f64 = 60.0;
 /// If the oldest pending row is older than `LATE_SECONDS`, `doctor` waits this long for a connected publisher to
 /// publish it. If the row is still pending afterwards, `doctor` reports a problem.
 const PROGRESS_WAIT: Duration = Duration::from_secs(10);

@@ -1,5 +1,6 @@
 //! `outbox-publisher doctor`: checks everything that publishing needs, and changes nothing.
 
+mod abandoned;
 mod connections;
 mod connector;
 mod exactly_once;
@@ -54,6 +55,10 @@ pub async fn check_all(loaded: Result<AllSettings, settings::Error>, topics: &[S
                 all.topic_partitions.keys().filter(|name| !events::topic::ALL.contains(&name.as_str()));
             let mut topics = topics.iter().chain(declared).cloned().collect();
             check_outboxes(&all, &mut topics, &mut report).await;
+            // An unreachable database would only cost another timeout.
+            if report.problem_count() == 0 {
+                abandoned::check(&all.base, &mut report).await;
+            }
             report.subject = "kafka".to_owned();
             kafka::check(&all, &topics, &mut report).await;
             // The comparison needs both Postgres and Kafka.

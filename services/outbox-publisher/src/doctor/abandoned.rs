@@ -1,0 +1,94 @@
+//! The check that no other outbox of a source's database has rows that nobody publishes.
+
+use database::ConnectionString;
+use outbox::{Error, SessionOptions, internal::connect_as, shared::observe_replicas};
+use tokio::time::timeout;
+use tokio_postgres::types::Type;
+
+use super::{connections::APPLICATION, flow::LATE_SECONDS, report::Report};
+use crate::{
+    neighbours,
+    settings::{Settings, SourceSettings},
+};
+
+/// Each neighbour costs a connection, and one tenant can have thousands of neighbours.
+const MAX_NEIGHBOURS: usize = 20;
+const UNCHECKED_FIX: &str = "as their owner, run `brewctl outbox status` with ?schema=* in the URL";
+
+/// Lists those of the schemas $1 whose outbox has held rows, starting with the ones that no publisher has registered
+/// in. The sizes of tables need no privileges. An outbox that Debezium may be streaming is left out, because its rows
+/// are never marked.
+const USED_OUTBOXES: &str = "
+    select nspname::text as schema, pg_relation_size(replicas.oid) = 0 as lacks_publisher
+      from pg_namespace n
+      join pg_class outbox on outbox.relnamespace = n.oid and outbox.relname = 'outbox'
+      join pg_class replicas on replicas.relnamespace = n.oid and replicas.relname = 'outbox_replicas'
+     where nspname = any ($1)
+       and exists (select from pg_inherits where inhparent = outbox.oid and pg_relation_size(inhrelid) > 0)
+       and not exists (select from pg_publication_rel, pg_replication_slots
+                        where prrelid = outbox.oid and active and database = current_database())
+     order by lacks_publisher desc, schema";
+
+/// Checks each database once.
+pub(super) async fn check(settings: &Settings, report: &mut Report) {
+    let mut checked: Vec<&SourceSettings> = Vec::new();
+    for (name, source) in &settings.sources {
+        if checked.iter().any(|other| neighbours::shares_database(source, other)) {
+            continue;
+        }
+        checked.push(source);
+
+        report.subject = format!("sources.{name}");
+        let limit = settings.direct_session(source).keepalive;
+        let result = timeout(limit, check_database(settings, source, report)).await;
+        if let Err(error) = result.unwrap_or(Err(Error::Silent(limit))) {
+            let found = format!("cannot check the database's other outboxes: {}", telemetry::chain(&error));
+            report.warning(found, UNCHECKED_FIX);
+        }
+    }
+}
+
+async fn check_database(
+    settings: &Settings,
+    source: &SourceSettings,
+    report: &mut Report,
+) -> Result<(), Error> {
+    let session = settings.direct_session(source);
+    let client = connect_as(&session, APPLICATION).await?;
+    let schemas = neighbours::schemas(&client, settings, source).await?;
+    let used = client.query_typed(USED_OUTBOXES, &[(&schemas, Type::TEXT_ARRAY)]).await?;
+
+    let mut unchecked = used.len().saturating_sub(MAX_NEIGHBOURS);
+    for row in used.iter().take(MAX_NEIGHBOURS) {
+        let schema: &str = row.try_get("schema")?;
+        let lacks_publisher: bool = row.try_get("lacks_publisher")?;
+        match is_abandoned(&session, schema).await.or(lacks_publisher.then_some(true)) {
+            Some(true) => report.problem(
+                format_args!("another outbox, in the schema {schema}, has rows and no publisher"),
+                format_args!(
+                    "if your application writes only there, set ?schema={schema} in the publisher's URL; otherwise \
+                     start that outbox's own publisher"
+                ),
+            ),
+            Some(false) => {}
+            None => unchecked += 1,
+        }
+    }
+
+    if unchecked > 0 {
+        report.warning(
+            format_args!("cannot check {unchecked} of the database's other outboxes"),
+            UNCHECKED_FIX,
+        );
+    }
+    Ok(())
+}
+
+/// Returns `None` if this login cannot read the outbox in `schema`.
+async fn is_abandoned(own: &SessionOptions, schema: &str) -> Option<bool> {
+    let url = ConnectionString::with_schema(&own.url, schema).ok()?;
+    let mut client = connect_as(&SessionOptions { url, ..own.clone() }, APPLICATION).await.ok()?;
+
+    let replicas = observe_replicas(&client).await.ok()??;
+    Some(replicas.is_empty() && outbox::gauges(&mut client).await.ok()?.oldest_pending_age_s > LATE_SECONDS)
+}
