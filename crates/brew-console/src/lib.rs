@@ -15,6 +15,7 @@ mod checks;
 #[cfg(feature = "lab")]
 mod crash_lab;
 mod error;
+mod event_list;
 mod metrics;
 mod middleware;
 mod monitor;

@@ -18,6 +18,7 @@ select exists (select from inbox_consumers where consumer = $1) as is_registered
        count(*) filter (where failure = 'unavailable') as unavailable,
        count(*) filter (where failure = 'no_proof' and is_parked) as without_proof,
        count(*) filter (where failure = 'dead_letter') as without_dead_letter,
+       count(dead_letter_offset) as with_dead_letter,
        coalesce(sum(bytes), 0) as bytes
   from inbox_waiting
  where consumer = $1

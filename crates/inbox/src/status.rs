@@ -37,6 +37,9 @@ pub struct ConsumerStatus {
     pub without_proof: i64,
     /// The waiting events whose dead letter could not be written.
     pub without_dead_letter: i64,
+    /// The waiting events that also have a dead letter.
+    #[serde(skip)]
+    pub with_dead_letter: i64,
     /// The size of all waiting records.
     pub bytes: i64,
     /// The longest time for which a key has made no progress, or 0. The age of a draining backlog does not count.
@@ -97,6 +100,7 @@ pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Err
         gaps: row.try_get("gaps")?,
         pruning_problem: row.try_get("pruning_problem")?,
         keys_behind_dead_letters: row.try_get("keys_behind_dead_letters")?,
+        with_dead_letter: row.try_get("with_dead_letter")?,
         parked: row.try_get("parked")?,
         retrying: row.try_get("retrying")?,
         queued: row.try_get("queued")?,

@@ -21,7 +21,7 @@ use crate::{
     actions::{Kind, Target},
     connection::begin_search,
     consumers::has_receiver_tables,
-    dead_letters::{Queue, is_blocked_reason, position},
+    dead_letters::{Queue, envelope, is_blocked_reason, position},
     timestamp,
 };
 
@@ -61,6 +61,10 @@ pub struct Failure {
     #[serde(skip)]
     #[doc(hidden)]
     pub dead_letter: Option<Target>,
+    /// For a dead letter, the id of its event.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub event_id: Option<uuid::Uuid>,
 }
 
 /// The kind of a failure.
@@ -171,6 +175,7 @@ pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Re
         blocks: row.behind,
         preview: None,
         dead_letter: None,
+        event_id: None,
         limit: None,
     };
     Ok(rows.into_iter().map(failure).collect())
@@ -231,6 +236,7 @@ fn waiting_failure(row: &Row, database: &Database, consumer: &str) -> Result<Fai
         )),
         limit: None,
         dead_letter,
+        event_id: None,
     })
 }
 
@@ -274,6 +280,7 @@ pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
         limit: None,
         preview: Some(preview(&letter.received.payload, letter.received.payload.len())),
         dead_letter: None,
+        event_id: envelope(letter).map(|event| event.event_id.0),
     })
 }
 

@@ -10,6 +10,7 @@ pub use crate::{
         decide::{WaitingSelection, decide_held_keys, decide_waiting, unserved_topics},
         export::export_waiting,
         open_migrated,
+        results::{ConsumerResult, EventIds, EventState, consumer_results, failed_event_ids},
     },
     dead_letters::{
         index::{Entry, batches},

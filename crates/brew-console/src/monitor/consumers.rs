@@ -11,7 +11,7 @@ use futures::future::join_all;
 use messaging::admin;
 use operations::{
     Database, Databases, Pool,
-    dead_letters::{Discovery, consumed_topics, discover, topics},
+    dead_letters::{Discovery, Subscription, consumed_topics, discover, topics},
     internal::consumer_statuses,
 };
 use url::Url;
@@ -40,6 +40,8 @@ const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct Consumers {
     pub(crate) all: Vec<Consumer>,
+    /// Each topic of each consumer, with or without a dead letter topic.
+    pub(crate) subscriptions: Vec<Subscription>,
     /// One list for each dead letter topic that could be read.
     pub(crate) dead_letters: Vec<Arc<FailureList>>,
     /// The consumers that have new dead letters and no known inbox, by name.
@@ -81,6 +83,7 @@ impl Reader {
             }
         };
         found.problems.extend(self.read_statuses().await);
+        found.subscriptions = self.consumers.values().flat_map(Watched::all_subscriptions).collect();
 
         let mut metrics = String::new();
         for scraped in join_all(self.admin_ports.iter().map(scrape)).await {

@@ -39,6 +39,16 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
+    /// The dead letters that are already counted as waiting events.
+    pub(crate) fn duplicate_dead_letters(&self) -> usize {
+        let waiting: i64 = self.statuses.values().map(|status| status.with_dead_letter).sum();
+        self.dead_letters.unwrap_or_default().min(waiting as usize)
+    }
+
+    pub(crate) fn other_dead_letters(&self) -> Option<usize> {
+        Some(self.dead_letters? - self.duplicate_dead_letters())
+    }
+
     /// Names each condition in the consumer's inboxes that needs an operator's attention.
     pub(crate) fn warnings(&self) -> Vec<&'static str> {
         let any = |applies: fn(&ConsumerStatus) -> bool| self.statuses.values().any(applies);
@@ -47,7 +57,8 @@ impl Consumer {
             any(|status| status.is_paused).then_some("paused"),
             any(|status| status.parked > 0).then_some("parked events"),
             any(|status| status.retrying > 0).then_some("retrying events"),
-            any(ConsumerStatus::has_old_event).then_some("old waiting events"),
+            any(|status| status.has_old_event() && status.parked + status.retrying == 0)
+                .then_some("old waiting events"),
             any(|status| status.pruning_problem.is_some()).then_some("unpruned inbox"),
         ];
         warnings.into_iter().flatten().collect()
@@ -75,6 +86,19 @@ struct Waiting {
 }
 
 impl Watched {
+    /// Includes the topics of a consumer that has no dead letter topic.
+    pub(super) fn all_subscriptions(&self) -> Vec<Subscription> {
+        let mut all = self.subscriptions.clone();
+        for inbox in self.inboxes.iter().filter(|_| self.subscriptions.is_empty()) {
+            all.extend(self.consumer.topics.iter().map(|topic| Subscription {
+                database: inbox.clone(),
+                topic: topic.clone(),
+                consumer: self.consumer.name.clone(),
+            }));
+        }
+        all
+    }
+
     pub(super) fn new(name: &str, kafka: &KafkaOptions) -> Result<Self> {
         Ok(Self {
             consumer: Consumer { name: name.to_owned(), ..Consumer::default() },

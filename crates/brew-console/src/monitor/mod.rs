@@ -147,6 +147,7 @@ impl Monitor {
                     add("/", format!("{name}: new dead letters"));
                 }
                 letters = consumers.dead_letters.iter().map(|list| list.total).sum();
+                letters -= consumers.all.iter().map(group::Consumer::duplicate_dead_letters).sum::<usize>();
             }
             Err(_) => add("/", "consumers not checked".to_owned()),
         }

@@ -28,16 +28,6 @@ struct Confirmation {
 }
 
 impl Confirmation {
-    /// Actions on waiting events have the names that `brewctl inbox` uses.
-    fn label(&self) -> &'static str {
-        let are_waiting = self.request.targets.iter().all(|target| target.kind == Kind::WaitingEvent);
-        match self.request.action {
-            Action::Redrive if are_waiting => "retry",
-            Action::Discard if are_waiting => "skip",
-            action => verb(&action),
-        }
-    }
-
     fn lists(&self) -> [&[Outcome]; 2] {
         [&self.changed, &self.skipped]
     }
@@ -99,11 +89,7 @@ pub(crate) async fn on_selection(
 
 fn show_result(action: Action, outcomes: &[Outcome]) -> Redirect {
     let count = outcomes.iter().filter(|outcome| outcome.changed).count();
-    let are_waiting =
-        !outcomes.is_empty() && outcomes.iter().all(|one| one.target.kind == Kind::WaitingEvent);
     Redirect::to(&match action {
-        Action::Redrive if are_waiting => format!("/failures?retried={count}"),
-        Action::Discard if are_waiting => format!("/failures?skipped={count}"),
         Action::Republish => "/audit".to_owned(),
         Action::Discard => format!("/failures?discarded={count}"),
         _ => format!("/failures?redriven={count}"),

@@ -12,7 +12,7 @@ use operations::{
 use url::form_urlencoded;
 
 use super::{Frame, Rendered, clock, encoded, html, polled};
-use crate::{problem::Result, state::App};
+use crate::{event_list, problem::Result, state::App};
 
 #[derive(Template)]
 #[template(path = "browse.html")]
@@ -45,7 +45,7 @@ pub(crate) async fn tail(console: App, raw: RawQuery, Query(query): Query<list::
 async fn render(console: App, RawQuery(raw): RawQuery, query: list::Query, is_live: bool) -> Rendered {
     let databases = &console.monitor.databases();
     let raw = raw.unwrap_or_default();
-    let page = list::list(&mut Pool::default(), databases, &query).await?;
+    let page = event_list::read(&console.monitor, &mut Pool::default(), query.clone()).await?;
     let filters =
         form_urlencoded::parse(raw.as_bytes()).filter(|(name, value)| name != "cursor" && !value.is_empty());
     html(Page {
@@ -62,8 +62,8 @@ pub(crate) async fn events(console: App, Query(query): Query<list::Query>) -> Re
     polled(console, move |console, mut pool| {
         let query = query.clone();
         async move {
-            let page = list::list(&mut pool, &console.monitor.databases(), &query).await;
-            (page.map(|page| Rows { page, can_select: false }).map_err(Into::into), pool)
+            let page = event_list::read(&console.monitor, &mut pool, query).await;
+            (page.map(|page| Rows { page, can_select: false }), pool)
         }
     })
 }

@@ -57,8 +57,6 @@ pub(crate) struct Only {
 pub(crate) struct Done {
     redriven: Option<usize>,
     discarded: Option<usize>,
-    retried: Option<usize>,
-    skipped: Option<usize>,
 }
 
 impl Lists {

@@ -5,7 +5,7 @@ use axum::extract::Query;
 use operations::find::{DEFAULT_DEPTH, Search, find, find_row};
 use serde::Deserialize;
 
-use super::{Frame, Rendered, clock, encoded, html};
+use super::{Frame, Rendered, actions::field_name, clock, encoded, html};
 use crate::{options::Options, state::App};
 
 #[derive(Template)]

@@ -97,7 +97,7 @@ pub async fn control_in_database(
         Control::AcceptGap if gaps.is_empty() => Err(format!("{consumer} has recorded no gap")),
         Control::AcceptGap => Ok(format!("{consumer} no longer reports this loss: {gaps}.")),
         Control::Retire if status.waiting() > 0 => Err(format!(
-            "{consumer} has {} waiting event(s); retry, skip or export them first",
+            "{consumer} has {} waiting event(s); redrive, discard or export them first",
             status.waiting()
         )),
         Control::Retire => {

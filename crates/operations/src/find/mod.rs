@@ -13,7 +13,7 @@ use messaging::KafkaOptions;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::{Database, Databases, Error, Pool, Result};
+use crate::{Database, Databases, Error, Pool, Result, consumers::results::ConsumerResult};
 
 /// How many of each outbox's newest rows are searched by default.
 pub const DEFAULT_DEPTH: u32 = 100_000;
@@ -71,6 +71,10 @@ pub struct Event {
     pub records: Vec<String>,
     /// The outcome at each consumer of the topic.
     pub verdicts: Vec<Verdict>,
+    /// The same outcomes, with the states and the targets of the other commands.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub results: Vec<ConsumerResult>,
     /// The row's publish time. For an unpublished row, this is the creation time.
     #[serde(skip)]
     unix_ms: i64,

@@ -85,6 +85,7 @@ pub(super) async fn find(
             unix_ms: row.try_get("unix_ms")?,
             records: Vec::new(),
             verdicts: Vec::new(),
+            results: Vec::new(),
         });
     }
     pool.give_back(database, client);

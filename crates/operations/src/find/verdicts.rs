@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use events::{header, topic};
-use inbox::internal::Session;
 use messaging::KafkaOptions;
-use tokio_postgres::types::Type;
 
 use super::{Event, Verdict};
 use crate::{
-    Databases, Error, Result,
-    consumers::{can_read, has_receiver_tables},
+    Databases, Error, Pool, Result,
+    consumers::results::{ConsumerResult, EventIds, EventState, consumer_results},
     dead_letters::{self, Discovery, Queue, Subscription},
     error::Context,
+    failures,
 };
 
 /// The evidence that a consumer reads a topic.
@@ -26,40 +25,6 @@ enum Evidence<'k> {
     /// only for the events in the consumer's inbox.
     InboxOnly,
 }
-
-/// Returns a row if an event is in a consumer's inbox. An inbox row identifies its event in one of two ways: by both
-/// the outbox id and the event id, or by an event id alone.
-///
-/// A discard also adds its event to the inbox. The event was `discarded` if a decision names one of its records, or has
-/// exactly the time of the inbox row. Version 1.0.0 stored a slightly later time. The event therefore
-/// `may_be_discarded` if a decision about its partition follows within five seconds, and matches no inbox row exactly.
-const IN_INBOX: &str = "
-    select exists (select from dead_letter_decisions
-                    where topic = $4 and action = 'discard' and (origin = any ($5) or at = processed_at)) as discarded,
-           exists (select from dead_letter_decisions
-                    where topic = $4 and action = 'discard'
-                      and at between processed_at and processed_at + interval '5 seconds'
-                      and not exists (select from processed_outbox_ids other
-                                       where consumer = $3 and other.processed_at = at)
-                      and (cardinality($5) = 0 or starts_with(origin, regexp_replace($5[1], '[0-9]+$', ''))))
-               as may_be_discarded
-      from processed_outbox_ids
-     where (outbox_id = $1 and event_id = $2 or outbox_id = 0 and source = '' and event_id in ($2, $6))
-       and consumer = $3
-     limit 1";
-
-const WAITING: &str = "
-    select dead_letter_offset is not null as has_dead_letter,
-           coalesce(last_error, 'queued behind the earlier events of its key') as reason
-      from inbox_waiting where event_id = any ($2) and (consumer = $1) is true
-     order by generation, record_offset limit 1";
-
-/// A skip has exactly the time of the inbox row that it stored.
-const SKIPPED: &str = "
-    select format('%s: %s', by_whom, why) as reason
-      from inbox_decisions join processed_outbox_ids using (consumer, event_id)
-     where (consumer, action, outbox_id, source, at) = ($1, 'skip', 0, '', processed_at) and event_id = any ($2)
-     limit 1";
 
 /// Adds each consumer's outcome to `events`. Returns the reasons why databases or consumers were skipped.
 pub(super) async fn add(
@@ -107,74 +72,61 @@ async fn add_verdicts(
     evidence: Evidence<'_>,
     events: &mut [Event],
 ) -> Result<()> {
-    if events.iter().all(|event| event.topic != subscription.topic) {
+    let events = Vec::from_iter(events.iter_mut().filter(|event| event.topic == subscription.topic));
+    if events.is_empty() {
         return Ok(());
     }
-    let (client, mut queue) = (subscription.database.open().await?, None);
-    let session = Session::new(&client, &subscription.consumer);
-    let is_migrated = has_receiver_tables(&client).await? && can_read(&client, "inbox_decisions").await?;
+    let ids = Vec::from_iter(events.iter().map(|event| ids_of(event)));
+    let mut results = consumer_results(&mut Pool::default(), subscription, &ids).await?;
 
-    for event in events.iter_mut().filter(|event| event.topic == subscription.topic) {
-        // A bridge is a trigger that copies events from an application's own outbox table to Brew's. For a copied
-        // event, the `id` header holds the id from the application's table. The consumer may have stored that id
-        // instead of Brew's event id.
-        let headers: serde_json::Value = serde_json::from_str(&event.headers).unwrap_or_default();
-        let bridged_id = headers[header::ID].as_str().map(inbox::event_uuid);
-        let ids = [Some(event.event_id), bridged_id];
+    let is_absent = |result: &ConsumerResult| result.state == EventState::NotApplied;
+    if let Evidence::DeadLetters(kafka) = evidence
+        && results.iter().any(is_absent)
+    {
+        let mut queue = Queue::open(subscription, kafka).await?;
+        for (result, ids) in results.iter_mut().zip(&ids) {
+            if is_absent(result) {
+                add_dead_letter(&mut queue, ids, result).await?;
+            }
+        }
+    }
 
-        let mut waiting = None;
-        let mut skipped = None;
-        if is_migrated {
-            waiting = session.query(WAITING, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
-            skipped = session.query(SKIPPED, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
+    for (event, result) in events.into_iter().zip(results) {
+        if !(is_absent(&result) && matches!(evidence, Evidence::InboxOnly)) {
+            event.verdicts.push(released_verdict(&result));
+            event.results.push(result);
         }
-        let stored = client
-            .query_typed(
-                IN_INBOX,
-                &[
-                    (&event.outbox_id, Type::INT8),
-                    (&event.event_id, Type::UUID),
-                    (&subscription.consumer, Type::TEXT),
-                    (&subscription.dead_letter_topic(), Type::TEXT),
-                    (&event.records, Type::TEXT_ARRAY),
-                    (&bridged_id, Type::UUID),
-                ],
-            )
-            .await?;
-
-        let consumer = subscription.consumer.clone();
-        if let Some(row) = skipped {
-            event.verdicts.push(Verdict { consumer, outcome: "skipped", reason: row.try_get("reason")? });
-            continue;
-        }
-        if let Some(row) = waiting.filter(|_| stored.is_empty()) {
-            let outcome = if row.try_get("has_dead_letter")? { "dead-lettered" } else { "waiting" };
-            event.verdicts.push(Verdict { consumer, outcome, reason: row.try_get("reason")? });
-            continue;
-        }
-
-        if let (Evidence::DeadLetters(kafka), [], None) = (evidence, stored.as_slice(), &queue) {
-            queue = Some(Queue::open(subscription, kafka).await?);
-        }
-        let failure = match queue.as_mut().filter(|_| stored.is_empty()) {
-            Some(queue) => failure(queue, ids).await?,
-            None => None,
-        };
-        let (outcome, reason) = match (stored.first(), failure) {
-            (Some(row), _) if row.try_get("discarded")? => ("discarded", None),
-            (Some(row), _) if row.try_get("may_be_discarded")? => ("applied or discarded", None),
-            (Some(_), _) => ("applied", None),
-            (None, Some(reason)) => ("dead-lettered", Some(reason)),
-            (None, None) if matches!(evidence, Evidence::InboxOnly) => continue,
-            (None, None) => ("not applied", None),
-        };
-        event.verdicts.push(Verdict { consumer, outcome, reason });
     }
     Ok(())
 }
 
-async fn failure(queue: &mut Queue, ids: [Option<uuid::Uuid>; 2]) -> Result<Option<String>> {
-    let found =
-        queue.unread.iter().find(|entry| entry.event.is_some_and(|id| ids.contains(&Some(id.0)))).copied();
-    Ok(queue.load(found.as_slice()).await?.pop().map(|letter| letter.reason))
+fn ids_of(event: &Event) -> EventIds {
+    let headers: serde_json::Value = serde_json::from_str(&event.headers).unwrap_or_default();
+    EventIds {
+        outbox_id: event.outbox_id,
+        event_id: event.event_id,
+        bridged_id: headers[header::ID].as_str().map(inbox::event_uuid),
+        records: event.records.clone(),
+    }
+}
+
+async fn add_dead_letter(queue: &mut Queue, ids: &EventIds, result: &mut ConsumerResult) -> Result<()> {
+    let found = queue.unread.iter().find(|entry| entry.event.is_some_and(|id| ids.contains(id.0))).copied();
+    queue.letters = queue.load(found.as_slice()).await?;
+    failures::of_queue(queue).for_each(|letter| result.set_dead_letter(&letter));
+
+    // A list of failures shortens the reason.
+    result.reason = queue.letters.pop().map(|letter| letter.reason);
+    Ok(())
+}
+
+/// Scripts rely on the words of the released JSON.
+fn released_verdict(result: &ConsumerResult) -> Verdict {
+    let outcome = match result.state {
+        _ if result.has_dead_letter => "dead-lettered",
+        EventState::Queued | EventState::Retrying | EventState::Parked => "waiting",
+        EventState::Skipped => "skipped",
+        state => state.label(),
+    };
+    Verdict { consumer: result.consumer.clone(), outcome, reason: result.reason.clone() }
 }

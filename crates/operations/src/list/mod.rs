@@ -10,8 +10,13 @@ use std::{collections::VecDeque, time::SystemTime};
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
+use uuid::Uuid;
 
-use crate::{Databases, Error, Pool, Result, timestamp};
+use crate::{
+    Databases, Error, Pool, Result,
+    consumers::results::{ConsumerResult, EventIds},
+    timestamp,
+};
 
 /// The maximum number of rows that one page reads from each outbox.
 pub const DEPTH: i64 = 100_000;
@@ -48,6 +53,10 @@ pub struct Query {
     pub cursor: String,
     /// The maximum number of events, from 1 to 500. The default is 50.
     pub limit: Option<usize>,
+    /// The events that have `state` at a consumer. They match it whatever their rows' state is.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub in_state_at_consumer: Vec<Uuid>,
 }
 
 /// One page of events.
@@ -92,11 +101,19 @@ pub struct Row {
     pub payload_kind: &'static str,
     /// The first 200 characters of the payload as JSON. A binary payload is a string in Base64.
     pub payload_preview: String,
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub ids: EventIds,
+    /// Only the console's Events page fills this in.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub results: Vec<ConsumerResult>,
 }
 
 /// A [`Query`] whose values have been checked.
 struct Filter<'a> {
     state: Option<&'a str>,
+    in_state_at_consumer: &'a [Uuid],
     topic: Option<&'a str>,
     event_type: Option<&'a str>,
     aggregate: Option<&'a str>,
@@ -116,6 +133,7 @@ impl<'a> Filter<'a> {
         };
         let filter = Self {
             state: text("state", &query.state)?,
+            in_state_at_consumer: &query.in_state_at_consumer,
             topic: text("topic", &query.topic)?,
             event_type: text("type", &query.event_type)?,
             aggregate: text("aggregate", &query.aggregate)?,

@@ -7,11 +7,12 @@ use tokio_postgres::Transaction;
 use uuid::Uuid;
 
 use super::{DEPTH, Filter, Row, Scan, payload_kind};
-use crate::{Database, Pool, Result, connection::begin_search, timestamp};
+use crate::{Database, Pool, Result, connection::begin_search, consumers::results::EventIds, timestamp};
 
 /// `created_at` is the transaction's start time, so a higher id can have an earlier time. The scan for `until`
 /// therefore starts at the first id that was created this much later.
 const TIME_SLACK: Duration = Duration::from_secs(60);
+const WHOLE_TABLE: &str = "outbox";
 
 /// Reads the matching rows whose id is at most `highest_id`. Also returns a description of the ids that were read.
 pub(super) async fn scan(
@@ -40,15 +41,34 @@ async fn scan_outbox(
     filter: &Filter<'_>,
     highest_id: i64,
 ) -> Result<(Scan, String)> {
-    let Filter { state, topic, event_type, aggregate, since, until, limit } = filter;
+    let Filter { state, in_state_at_consumer, topic, event_type, aggregate, since, until, limit } = filter;
     let end = match until {
         Some(time) => tx.query_one(include_str!("first_id_at.sql"), &[&(*time + TIME_SLACK)]).await?,
         None => tx.query_one("select coalesce(max(id), 0) + 1 from outbox", &[]).await?,
     };
-    let (high, candidates) = (highest_id.min(end.try_get::<_, i64>(0)? - 1), candidates(tx, *state).await?);
+    let high = highest_id.min(end.try_get::<_, i64>(0)? - 1);
+    let mut candidates = candidates(tx, *state).await?;
+    if !in_state_at_consumer.is_empty() && candidates != WHOLE_TABLE {
+        candidates = with_recent_events(&candidates, in_state_at_consumer);
+    }
+
     let sql = include_str!("rows.sql").replace("{candidates}", &candidates);
     let found = tx
-        .query(&sql, &[&high, &DEPTH, state, topic, event_type, aggregate, since, until, &(*limit as i64)])
+        .query(
+            &sql,
+            &[
+                &high,
+                &DEPTH,
+                state,
+                topic,
+                event_type,
+                aggregate,
+                since,
+                until,
+                &(*limit as i64),
+                in_state_at_consumer,
+            ],
+        )
         .await?;
     let rows: VecDeque<Row> = found.iter().map(|row| read_row(outbox, row)).collect::<Result<_>>()?;
 
@@ -67,6 +87,9 @@ async fn scan_outbox(
     let searched = match last_read {
         Some(id) if has_more || since.is_some() => format!("ids {id} to {high}"),
         _ if high < 1 => "no rows".to_owned(),
+        _ if !in_state_at_consumer.is_empty() => {
+            format!("all ids up to {high}, and the newest {DEPTH} of them for failures at a consumer")
+        }
         _ => format!("all ids up to {high}"),
     };
     Ok((Scan { rows, next_id: last_read.filter(|_| has_more).map_or(0, |id| id - 1) }, searched))
@@ -79,11 +102,21 @@ async fn candidates(tx: &Transaction<'_>, state: Option<&str>) -> Result<String>
     let condition = match state {
         Some("parked") => "parked_at is not null",
         Some("retrying" | "blocked") => "held",
-        _ => return Ok("outbox".to_owned()),
+        _ => return Ok(WHOLE_TABLE.to_owned()),
     };
     let failed = format!("(select * from outbox where {condition} limit {DEPTH})");
     let count: i64 = tx.query_one(&format!("select count(*) from {failed} failed"), &[]).await?.try_get(0)?;
-    Ok(if count < DEPTH { failed } else { "outbox".to_owned() })
+    Ok(if count < DEPTH { failed } else { WHOLE_TABLE.to_owned() })
+}
+
+/// Adds those of `events` that are among the newest [`DEPTH`] rows, because event ids have no index.
+fn with_recent_events(candidates: &str, events: &[Uuid]) -> String {
+    let ids = Vec::from_iter(events.iter().map(Uuid::to_string)).join(",");
+    format!(
+        "({candidates} union all
+          select * from (select * from outbox where id <= $1 order by id desc limit $2) recent
+           where published_at is not null and event_id = any ('{{{ids}}}'))"
+    )
 }
 
 fn read_row(outbox: &str, row: &tokio_postgres::Row) -> Result<Row> {
@@ -99,5 +132,12 @@ fn read_row(outbox: &str, row: &tokio_postgres::Row) -> Result<Row> {
         blocked_by: row.try_get("blocked_by")?,
         payload_kind: payload_kind(row.try_get("is_binary")?, row.try_get("payload")?),
         payload_preview: row.try_get("payload")?,
+        ids: EventIds {
+            outbox_id: row.try_get("id")?,
+            event_id: row.try_get("event_id")?,
+            bridged_id: row.try_get::<_, Option<&str>>("id_header")?.map(inbox::event_uuid),
+            records: Vec::new(),
+        },
+        results: Vec::new(),
     })
 }

@@ -1,8 +1,9 @@
 -- Reads at most $2 rows with ids up to $1, highest first, and returns the first $9 that match the filters: the
 -- state ($3), topic ($4), type ($5), aggregate ($6) and range of creation times ($7 and $8). A null filter matches
 -- every row. The text of an unreadable row is escaped or left out, because it may not be valid UTF-8.
--- An aggregate id that is in outbox_blocked is readable.
+-- An aggregate id that is in outbox_blocked is readable. The events $10 match any state.
 select id, event_id, created_at, state, blocked_by, headers ? 'outbox-binary-content-type' as is_binary,
+       case when published_at is not null then headers ->> 'id' end as id_header,
        case when unreadable and not exists (select from outbox_blocked b where b.aggregate_id = recent.aggregate_id)
             then encode(convert_to(aggregate_id, 'SQL_ASCII'), 'escape') else aggregate_id end as aggregate_id,
        case when unreadable then encode(convert_to(topic, 'SQL_ASCII'), 'escape') else topic end as topic,
@@ -23,7 +24,7 @@ select id, event_id, created_at, state, blocked_by, headers ? 'outbox-binary-con
                             when blocked_by is not null then 'blocked'
                             when held then 'retrying'
                             else 'pending' end as state) derived
- where ($3::text is null or state = $3) and ($4::text is null or topic = $4)
+ where ($3::text is null or state = $3 or event_id = any ($10)) and ($4::text is null or topic = $4)
    and ($5::text is null or coalesce(event_type, payload ->> 'type', 'unknown') = $5)
    and ($6::text is null or aggregate_id = $6)
    and ($7::timestamptz is null or created_at >= $7) and ($8::timestamptz is null or created_at < $8)

@@ -1,0 +1,233 @@
+//! Reads from a consumer's database what became of given events.
+
+use futures::future::try_join_all;
+use inbox::internal::Session;
+use tokio_postgres::{Client, Row, types::Type};
+use uuid::Uuid;
+
+use super::{can_read, has_receiver_tables};
+use crate::{
+    Database, Pool, Result,
+    actions::{Kind, Target},
+    connection::begin_search,
+    dead_letters::Subscription,
+    failures::Failure,
+};
+
+/// Returns a row if an event is in a consumer's inbox. An inbox row identifies its event in one of two ways: by both
+/// the outbox id and the event id, or by an event id alone.
+///
+/// A discard also adds its event to the inbox. The event was `discarded` if a decision names one of its records, or has
+/// exactly the time of the inbox row. Version 1.0.0 stored a slightly later time. The event therefore
+/// `may_be_discarded` if a decision about its partition follows within five seconds, and matches no inbox row exactly.
+const IN_INBOX: &str = "
+    select exists (select from dead_letter_decisions
+                    where topic = $4 and action = 'discard' and (origin = any ($5) or at = processed_at)) as discarded,
+           exists (select from dead_letter_decisions
+                    where topic = $4 and action = 'discard'
+                      and at between processed_at and processed_at + interval '5 seconds'
+                      and not exists (select from processed_outbox_ids other
+                                       where consumer = $3 and other.processed_at = at)
+                      and (cardinality($5) = 0 or starts_with(origin, regexp_replace($5[1], '[0-9]+$', ''))))
+               as may_be_discarded
+      from processed_outbox_ids
+     where (outbox_id = $1 and event_id = $2 or outbox_id = 0 and source = '' and event_id in ($2, $6))
+       and consumer = $3
+     limit 1";
+
+const WAITING: &str = "
+    select id, attempts, is_parked, failure is not null as has_failed,
+           dead_letter_offset is not null as has_dead_letter,
+           coalesce(last_error, 'queued behind the earlier events of its key') as reason
+      from inbox_waiting where event_id = any ($2) and (consumer = $1) is true
+     order by generation, record_offset limit 1";
+
+/// A skip has exactly the time of the inbox row that it stored.
+const SKIPPED: &str = "
+    select format('%s: %s', by_whom, why) as reason
+      from inbox_decisions join processed_outbox_ids using (consumer, event_id)
+     where (consumer, action, outbox_id, source, at) = ($1, 'skip', 0, '', processed_at) and event_id = any ($2)
+     limit 1";
+
+/// Lists the newest parked events if $1 is true, and otherwise the newest retrying ones.
+const FAILED: &str = "
+    select array(select event_id from inbox_waiting
+                  where is_parked = $1 and failure is not null and event_id is not null order by id desc limit 10000)";
+
+/// The values by which a consumer can know an event.
+#[derive(Clone)]
+pub struct EventIds {
+    pub(crate) outbox_id: i64,
+    pub(crate) event_id: Uuid,
+    /// From the `id` header, in which a bridge passes the id from the application's own table.
+    pub(crate) bridged_id: Option<Uuid>,
+    /// The positions of the event's Kafka records, if they are known.
+    pub(crate) records: Vec<String>,
+}
+
+impl EventIds {
+    /// Whether `id` is one of the event's two UUIDs.
+    pub fn contains(&self, id: Uuid) -> bool {
+        self.event_id == id || self.bridged_id == Some(id)
+    }
+}
+
+/// An event's state at one consumer.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "docs/operations/console.md describes each state")]
+pub enum EventState {
+    #[default]
+    Unknown,
+    NotApplied,
+    Queued,
+    Retrying,
+    Parked,
+    DeadLettered,
+    Applied,
+    /// A discarded waiting event.
+    Skipped,
+    /// A discarded dead letter.
+    Discarded,
+    AppliedOrDiscarded,
+}
+
+impl EventState {
+    /// The word that the console and the commands show.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::NotApplied => "not applied",
+            Self::Queued => "queued",
+            Self::Retrying => "retrying",
+            Self::Parked => "parked",
+            Self::DeadLettered => "dead-lettered",
+            Self::Applied => "applied",
+            Self::Skipped | Self::Discarded => "discarded",
+            Self::AppliedOrDiscarded => "applied or discarded",
+        }
+    }
+}
+
+/// What became of an event at one consumer.
+#[derive(Default)]
+pub struct ConsumerResult {
+    /// The consumer's name.
+    pub consumer: String,
+    /// The event's state there.
+    pub state: EventState,
+    /// Why the event waits, failed or was discarded.
+    pub reason: Option<String>,
+    /// The failed attempts of an event that is not resolved.
+    pub attempts: usize,
+    /// The failure that an operator can redrive or discard.
+    pub target: Option<Target>,
+    pub(crate) has_dead_letter: bool,
+}
+
+impl ConsumerResult {
+    /// The result at a consumer that has not been read.
+    pub fn unknown(consumer: &str) -> Self {
+        Self { consumer: consumer.to_owned(), ..Self::default() }
+    }
+
+    /// Completes the result of an event that only a dead letter topic has.
+    pub fn set_dead_letter(&mut self, letter: &Failure) {
+        self.state = EventState::DeadLettered;
+        self.reason = Some(letter.reason.clone());
+        self.attempts = letter.attempts;
+        self.target = Some(letter.target.clone());
+    }
+
+    fn set_waiting(&mut self, row: &Row, database: &Database) -> Result<()> {
+        self.reason = row.try_get("reason")?;
+        self.attempts = row.try_get::<_, i32>("attempts")? as usize;
+        self.has_dead_letter = row.try_get("has_dead_letter")?;
+        self.state = EventState::Queued;
+
+        if row.try_get("has_failed")? {
+            self.state = if row.try_get("is_parked")? { EventState::Parked } else { EventState::Retrying };
+            self.target = Some(Target::new(Kind::WaitingEvent, &database.name, row.try_get::<_, i64>("id")?));
+        }
+        Ok(())
+    }
+}
+
+/// Returns one result for each of `events`. It does not read Kafka, so a Rust consumer's dead letter is not applied.
+pub async fn consumer_results(
+    pool: &mut Pool,
+    subscription: &Subscription,
+    events: &[EventIds],
+) -> Result<Vec<ConsumerResult>> {
+    let mut client = pool.take(&subscription.database).await?;
+    let is_migrated = has_receiver_tables(&client).await? && can_read(&client, "inbox_decisions").await?;
+
+    // The queries of all events share their round trips.
+    let tx = begin_search(&mut client).await?;
+    let reads =
+        Vec::from_iter(events.iter().map(|event| read(tx.client(), subscription, event, is_migrated)));
+    let results = try_join_all(reads).await?;
+    tx.commit().await?;
+
+    pool.give_back(&subscription.database, client);
+    Ok(results)
+}
+
+async fn read(
+    client: &Client,
+    subscription: &Subscription,
+    event: &EventIds,
+    is_migrated: bool,
+) -> Result<ConsumerResult> {
+    let session = Session::new(client, &subscription.consumer);
+    let ids = [Some(event.event_id), event.bridged_id];
+    let mut waiting = None;
+    let mut skipped = None;
+    if is_migrated {
+        waiting = session.query(WAITING, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
+        skipped = session.query(SKIPPED, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
+    }
+    let stored = client
+        .query_typed(
+            IN_INBOX,
+            &[
+                (&event.outbox_id, Type::INT8),
+                (&event.event_id, Type::UUID),
+                (&subscription.consumer, Type::TEXT),
+                (&subscription.dead_letter_topic(), Type::TEXT),
+                (&event.records, Type::TEXT_ARRAY),
+                (&event.bridged_id, Type::UUID),
+            ],
+        )
+        .await?;
+
+    let mut result = ConsumerResult::unknown(&subscription.consumer);
+    match (skipped, stored.first(), waiting) {
+        (Some(row), ..) => {
+            result.state = EventState::Skipped;
+            result.reason = row.try_get("reason")?;
+        }
+        (_, Some(row), _) if row.try_get("discarded")? => result.state = EventState::Discarded,
+        (_, Some(row), _) if row.try_get("may_be_discarded")? => {
+            result.state = EventState::AppliedOrDiscarded
+        }
+        (_, Some(_), _) => result.state = EventState::Applied,
+        (.., Some(row)) => result.set_waiting(&row, &subscription.database)?,
+        (None, None, None) => result.state = EventState::NotApplied,
+    }
+    Ok(result)
+}
+
+/// Returns the ids of the events that are parked, or else retrying, at the receivers of `database`.
+pub async fn failed_event_ids(pool: &mut Pool, database: &Database, are_parked: bool) -> Result<Vec<Uuid>> {
+    let mut client = pool.take(database).await?;
+    let mut ids = Vec::new();
+
+    if has_receiver_tables(&client).await? {
+        let tx = begin_search(&mut client).await?;
+        ids = tx.client().query_typed_one(FAILED, &[(&are_parked, Type::BOOL)]).await?.try_get(0)?;
+        tx.commit().await?;
+    }
+
+    pool.give_back(database, client);
+    Ok(ids)
+}
