@@ -5,7 +5,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
@@ -13,42 +12,12 @@ from time import monotonic
 import pytest
 
 from harness.installation import page, until
+from harness.markdown import ROOT, Step, has_lines, steps
 from harness.terminal import Foreground, Terminal, install_programs
 
-ROOT = Path(__file__).resolve().parents[3]
 README = "README.md"
 DEVELOP = "docs/outbox/develop.md"
 APPLICATION = "127.0.0.1:8000"
-
-
-@dataclass
-class Step:
-    """A shell block, and the lines of the text block that follows it."""
-
-    script: str
-    expected: list[str] = field(default_factory=list)
-
-
-def steps(path: str, heading: str = "") -> list[Step]:
-    text = (ROOT / path).read_text()
-    if heading:
-        text = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-
-    found: list[Step] = []
-    for language, body in re.findall(r"^```(\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
-        if language == "sh":
-            found.append(Step(body))
-        elif language == "text" and found:
-            found[-1].expected = body.splitlines()
-    assert found
-    return found
-
-
-def has_lines(output: str, expected: list[str]) -> bool:
-    """Durations and counts of attempts may differ."""
-    varying = re.compile(r"\d+(?= ms| attempt)")
-    lines = iter(varying.sub("N", output).splitlines())
-    return all(varying.sub("N", line) in lines for line in expected)
 
 
 def await_lines(dev: Foreground, expected: list[str]) -> None:
