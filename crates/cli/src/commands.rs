@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use cli_common::{interrupt::Interrupt, output::note, profile::state_root};
 use local_dev::internal::{dev, local};
 
-use crate::{audit, console, dlq, end_offsets, inbox, outbox, shop, topics};
+use crate::{audit, console, dlq, end_offsets, inbox, outbox, publisher, shop, topics};
 
 /// Operate Brew, a transactional outbox for Postgres and Kafka.
 #[derive(Parser)]
@@ -25,6 +25,10 @@ enum Command {
     /// folder .brew or in Docker. Installs the outbox and the inbox, creates the topics, and runs the publisher, the
     /// receivers and the console until Ctrl-C.
     Dev(dev::Args),
+    /// Install or upgrade Brew's tables, as `outbox-publisher migrate` does.
+    Migrate(publisher::Args),
+    /// Check what publishing needs, as `outbox-publisher doctor` does.
+    Doctor(publisher::Args),
     /// Inspect and manage outboxes.
     #[command(subcommand)]
     Outbox(outbox::Command),
@@ -42,7 +46,7 @@ enum Command {
     Dlq(dlq::Command),
     /// Show the audit trail of operator actions, newest first.
     Audit(audit::Args),
-    /// Create any missing Kafka topics. Run this before the publisher starts.
+    /// Create the Kafka topics that --topic names, or else those of the coffee-shop demo.
     Topics(topics::Args),
     /// Sleep until SIGTERM. Keeps a pod alive for `kubectl exec`.
     Wait,
@@ -70,8 +74,20 @@ enum Command {
 }
 
 /// The help lists these commands first, and all others under the demo's heading.
-const OUTBOX_COMMANDS: [&str; 10] =
-    ["dev", "outbox", "console", "inbox", "dlq", "audit", "topics", "end-offsets", "wait", "completions"];
+const OUTBOX_COMMANDS: [&str; 12] = [
+    "dev",
+    "migrate",
+    "doctor",
+    "outbox",
+    "console",
+    "inbox",
+    "dlq",
+    "audit",
+    "topics",
+    "end-offsets",
+    "wait",
+    "completions",
+];
 
 /// Parses the process's arguments. The help needs a template, because clap has only one heading for subcommands.
 pub(crate) fn parse() -> Args {
@@ -99,20 +115,25 @@ pub(crate) fn parse() -> Args {
     })
 }
 
-/// In the folder of `brewctl dev`, a command most often fails because its terminal lacks the servers' addresses.
+/// In the folder of `brewctl dev`, a command most often fails because that command has stopped.
 pub(crate) fn mention_dev_variables() {
     let file = state_root().join("dev.env");
     let is_dev = std::env::args_os().nth(1).is_some_and(|command| command == "dev");
     let has_addresses = ["DATABASE_URL", "KAFKA_BROKERS"].iter().all(|name| std::env::var_os(name).is_some());
 
-    if file.exists() && !is_dev && !has_addresses {
-        note(format_args!("hint: for the servers of `brewctl dev`, run `. {}` first", file.display()));
+    if file.exists() && !is_dev && !has_addresses && dev::Running::find().url.is_none() {
+        note(format_args!(
+            "hint: for the servers of `brewctl dev`, start it and run `. {}` first",
+            file.display()
+        ));
     }
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Dev(args) => dev::run(args).await,
+        Command::Migrate(args) => publisher::run("migrate", args),
+        Command::Doctor(args) => publisher::run("doctor", args),
         Command::Order(args) => shop::order::run(args).await,
         Command::Stock(args) => shop::stock::run(args).await,
         Command::Outbox(command) => outbox::run(command).await,

@@ -87,7 +87,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());
     let options = Options {
         access,
-        kafka: args.selector.outboxes.target.kafka(databases.is_shop())?,
+        kafka: args.selector.target().kafka_for(&databases)?,
         databases,
         order_service: args.login.server(&args.order_service)?,
         jaeger: jaeger.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         .await
         .with_context(|| format!("cannot listen on {} (--listen)", args.listen))?;
     note(format_args!("the console is at {scheme}://{}", listener.local_addr()?));
-    let config = args.selector.outboxes.target.config.clone();
+    let config = args.selector.target().config.clone();
     let shutdown = runtime::shutdown_within(true, SHUTDOWN_GRACE)?;
     let databases = watch::Sender::new(Arc::new(options.databases.clone()));
     let is_shop = options.databases.is_shop();

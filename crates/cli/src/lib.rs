@@ -11,6 +11,8 @@ mod inbox;
 #[cfg(feature = "lab")]
 mod lab_commands;
 mod outbox;
+mod publisher;
+mod selector;
 mod shop;
 mod target;
 mod topics;

@@ -1,13 +1,14 @@
 //! Decides which databases and Kafka brokers an operator command connects to. The addresses come from environment
-//! variables, from a publisher's settings file, or from the locally running shop.
+//! variables, a settings file, the locally running shop or `brewctl dev`.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow};
 use cli_common::profile::{Addresses, Profile, shop_servers};
 use config::{Config, Environment, File, FileFormat};
-use database::ConnectionString;
+use database::{ConnectionString, internal::url_from_environment};
 use futures::future::join_all;
+use local_dev::internal::dev::Running;
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
@@ -18,21 +19,45 @@ use secrecy::SecretString;
 use serde::Deserialize;
 use tokio_postgres::types::Type;
 
+use crate::selector::require_among;
+
 #[derive(clap::Args)]
 pub(crate) struct Target {
     #[command(flatten)]
     pub(crate) profile: Profile,
-    /// Take the databases and the Kafka settings from this outbox-publisher settings file, and from BREW__ variables.
+    /// Take the databases and the Kafka settings from this publisher's or receiver's file, and from BREW__ variables.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
 }
 
-/// The part of the publisher's settings that the commands need.
+/// The part of a publisher's or a receiver's settings that the commands need.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct PublisherSettings {
+struct Settings {
     kafka: Kafka,
     sources: BTreeMap<String, Source>,
+    /// A receiver's database.
+    database: Source,
+}
+
+impl Settings {
+    fn source_databases(&self) -> anyhow::Result<Vec<Database>> {
+        let mut all = Vec::new();
+        for (name, Source { url, direct_url }) in self.sources.iter().filter(|(name, _)| *name != "_") {
+            let url = match (ConnectionString::schema_pattern(url), direct_url.is_empty()) {
+                (_, true) => url.clone(),
+                (Some(pattern), false) => ConnectionString::with_schema(direct_url, &pattern)?,
+                (None, false) => direct_url.clone(),
+            };
+            all.push(Database { name: name.clone(), url });
+        }
+
+        // A publisher takes the URL of this source from `DATABASE_URL`.
+        if matches!(all.as_slice(), [only] if only.name == "default" && only.url.is_empty()) {
+            all.clear();
+        }
+        Ok(all)
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -99,6 +124,13 @@ async fn contents(client: &tokio_postgres::Client) -> anyhow::Result<Contents> {
     Ok((0..SERVICES.len()).find(is_service).map_or(Contents::Own, Contents::Shop))
 }
 
+/// Whether one of the shop's databases exists, or has its own URL.
+async fn has_shop(client: &tokio_postgres::Client, servers: &Servers) -> anyhow::Result<bool> {
+    let sql = "select from pg_database where datname = any ($1)";
+    let found = client.query_typed(sql, &[(&DATABASES.as_slice(), Type::TEXT_ARRAY)]).await?;
+    Ok(!found.is_empty() || !servers.overrides.is_empty())
+}
+
 /// Fails if a database that has one of the shop's names belongs to another application. A database that cannot be
 /// reached passes, because the command reports that if it needs the database.
 async fn refuse_foreign_database(servers: &Servers, name: &str) -> anyhow::Result<()> {
@@ -131,36 +163,63 @@ fn is_same_server(one: &str, other: &str) -> bool {
 }
 
 impl Target {
-    /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists. If the file
-    /// lists none, `DATABASE_URL` is used. Without `--config`, `DATABASE_URL` decides, or else the local shop.
-    pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
+    /// Returns the databases of `--config`, `DATABASE_URL` or the local shop, whichever comes first.
+    pub(crate) async fn explicit_databases(&self) -> anyhow::Result<Option<Databases>> {
         if self.config.is_some() {
-            let sources = self.settings()?.sources.into_iter().filter(|(name, _)| name != "_");
-            let mut all = Vec::new();
-            for (name, Source { url, direct_url }) in sources {
-                let url = match (ConnectionString::schema_pattern(&url), direct_url.is_empty()) {
-                    (_, true) => url,
-                    (Some(pattern), false) => ConnectionString::with_schema(&direct_url, &pattern)?,
-                    (None, false) => direct_url,
-                };
-                all.push(Database { name, url });
-            }
-            if all.is_empty() {
-                let url = std::env::var("DATABASE_URL")
-                    .context("--config names no source, and DATABASE_URL is not set")?;
-                all.push(Database::at(&url)?);
-            }
-            return own_databases(all).await;
+            return own_databases(self.configured_databases()?).await.map(Some);
         }
-        match std::env::var("DATABASE_URL") {
-            Ok(url) => self.databases_at(&url).await,
-            Err(_) => Ok(Databases::Shop(shop_databases(&shop_servers(&self.profile)?, 0)?)),
+        if let Some(url) = url_from_environment() {
+            return self.databases_at(&url).await.map(Some);
         }
+
+        let Some(shop) = Addresses::find(&self.profile)? else { return Ok(None) };
+        Ok(Some(Databases::Shop(shop_databases(&shop.into_servers()?, 0)?)))
+    }
+
+    /// Falls back from [`Self::explicit_databases`] to the `BREW__SOURCES__` variables, and then to `brewctl dev`.
+    pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
+        if let Some(databases) = self.explicit_databases().await? {
+            return Ok(databases);
+        }
+
+        let mut all = self.settings()?.source_databases()?;
+        if all.is_empty() {
+            let unknown =
+                "no database is known; set DATABASE_URL, start `brewctl dev`, or run `make up` for the shop";
+            all.push(Database::at(&Running::find().url.context(unknown)?)?);
+        }
+        own_databases(all).await
+    }
+
+    fn configured_databases(&self) -> anyhow::Result<Vec<Database>> {
+        let settings = self.settings()?;
+        let sources = settings.source_databases()?;
+        if !sources.is_empty() {
+            return Ok(sources);
+        }
+
+        let url = url_from_environment().unwrap_or(settings.database.url);
+        anyhow::ensure!(!url.is_empty(), "--config names no source, and DATABASE_URL is not set");
+        self.require_configured(&url, "DATABASE_URL and --config")?;
+        Ok(vec![Database::at(&url)?])
+    }
+
+    pub(crate) fn is_receiver(&self) -> anyhow::Result<bool> {
+        Ok(!self.settings()?.database.url.is_empty())
+    }
+
+    /// Fails if the settings name databases, and `url` is not among them. `conflict` names the two selectors.
+    pub(crate) fn require_configured(&self, url: &str, conflict: &str) -> anyhow::Result<()> {
+        let settings = self.settings()?;
+        let sources = settings.sources.values().chain([&settings.database]);
+        let mut urls = Vec::from_iter(sources.flat_map(|source| [&*source.url, &*source.direct_url]));
+        urls.retain(|url| !url.is_empty());
+        if urls.is_empty() { Ok(()) } else { require_among(url, &urls, conflict) }
     }
 
     /// Whether a publisher with these settings would read `DATABASE_URL`, as its source `default`.
     pub(crate) fn uses_default_source(&self) -> anyhow::Result<bool> {
-        Ok(self.settings()?.sources.keys().all(|name| name == "_"))
+        Ok(self.settings()?.source_databases()?.is_empty())
     }
 
     /// Returns the database at `url` if it has Brew's tables. If it is one of the shop's, the shop's other databases
@@ -189,8 +248,8 @@ impl Target {
                         );
                     }
                     anyhow::ensure!(
-                        is_shop_server,
-                        "DATABASE_URL has no outbox or inbox; for the shop, unset it or also set KAFKA_BROKERS"
+                        is_shop_server && has_shop(&client, &shop_servers(&self.profile)?).await?,
+                        "DATABASE_URL has no outbox or inbox; install them with `brewctl migrate --inbox`"
                     );
                 }
             },
@@ -213,15 +272,26 @@ impl Target {
 
     /// Returns the Kafka options. With `--config`, the brokers come from that file, or else from `KAFKA_BROKERS`.
     /// Without `--config`, they come from the running shop or from `KAFKA_BROKERS`. If both are available, the shop's
-    /// brokers are used only when `for_shop` is true.
+    /// brokers are used only when `for_shop` is true. The `BREW__` variables and `brewctl dev` come last.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
+        self.kafka_or(for_shop, Running::find().brokers)
+    }
+
+    /// Like [`Self::kafka`], but never pairs the broker of `brewctl dev` with another database.
+    pub(crate) fn kafka_for(&self, databases: &Databases) -> anyhow::Result<KafkaOptions> {
+        let dev = Running::find();
+        let is_dev = databases.all().first().is_some_and(|database| Some(&database.url) == dev.url.as_ref());
+        self.kafka_or(databases.is_shop(), dev.brokers.filter(|_| is_dev))
+    }
+
+    fn kafka_or(&self, for_shop: bool, fallback: Option<String>) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
         let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);
         let given = std::env::var("KAFKA_BROKERS").ok();
         let brokers = match (&self.config, for_shop) {
             (Some(_), _) => brokers.or(given),
-            (None, true) => shop.or(given),
-            (None, false) => given.or(shop),
+            (None, true) => shop.or(given).or(brokers).or(fallback),
+            (None, false) => given.or(shop).or(brokers).or(fallback),
         };
         let brokers = brokers.context("Kafka's address is unknown; set KAFKA_BROKERS, or run `make up`")?;
         let defaults =
@@ -235,7 +305,7 @@ impl Target {
         })
     }
 
-    fn settings(&self) -> anyhow::Result<PublisherSettings> {
+    fn settings(&self) -> anyhow::Result<Settings> {
         let files: Vec<_> =
             self.config.iter().map(|path| File::from(path.as_path()).format(FileFormat::Toml)).collect();
         let variables = settings::variables(std::env::vars())?.into_iter().collect();

@@ -32,7 +32,11 @@ async fn a_parked_row_is_listed_explained_and_resolved() {
     }
 
     assert_ne!(lab.try_brew("outbox discard 1", None).await.0, Some(0), "without a reason");
-    assert!(lab.brew("outbox redrive --all --dry-run").await.contains("would"));
+    assert!(lab.brew("outbox redrive --all --dry-run").await.contains("would redrive row 3 of order-2 [2J"));
+    for (verb, action) in [("redrive", "redrive"), ("retry", "redrive"), ("skip", "discard")] {
+        let output = lab.brew(&format!("outbox {verb} --key order-1 --dry-run")).await;
+        assert!(output.contains(&format!("would {action} row 1 ")) && !output.contains("row 3"), "{output}");
+    }
     assert_eq!(parked().await.len(), 2, "a dry run does nothing");
     lab.brew("outbox discard 1 --why mistyped").await;
     lab.brew("outbox skip-head 3 --why later").await;

@@ -50,8 +50,8 @@ def test_data_and_addresses_survive_until_a_reset(terminal: Terminal) -> None:
     assert dev.survivors() == []
 
     unset = "unset DATABASE_URL KAFKA_BROKERS; brewctl"
-    for command, status in [("outbox wait", 1), ("inbox status", 2)]:
-        assert "run `. .brew/dev.env` first" in terminal.run(f"{unset} {command}", status)
+    for command in ["outbox wait", "inbox status"]:
+        assert "no database is known" in terminal.run(f"{unset} {command}", status=1)
     assert "is a copy of" in terminal.run("cp -a . ../copy; cd ../copy; brewctl dev --reset", status=1)
     terminal.run('mv "$PWD" ../renamed; cd ../renamed')
 
@@ -130,6 +130,32 @@ def test_schema_is_shared_with_the_applications_migration(terminal: Terminal) ->
     assert "app: is paused" in terminal.run("brewctl outbox wait", status=1)
 
 
+def test_application_sees_only_its_own_schema_unless_its_folder_is_older(terminal: Terminal) -> None:
+    dev = terminal.start_dev("brewctl dev --topic ratings --schema brew")
+    append = """psql "$DATABASE_URL" -c "select outbox_append('ann', 'ratings', '1')" """
+    assert "does not exist" in terminal.run(f". .brew/dev.env; {append}", status=1)
+
+    terminal.run('. .brew/dev.env; psql "$DATABASE_URL" -c "alter database app set search_path = public, brew"')
+    dev.press_ctrl_c()
+
+    output = terminal.run(f"brewctl dev --topic ratings --schema brew -- sh -c {shlex.quote(append)}")
+    assert "may work only here" in output
+
+
+def test_commands_fall_back_to_the_running_servers(app: Application, terminal: Terminal) -> None:
+    terminal.start_dev("brewctl dev --topic ratings --schema brew --handler http://127.0.0.1:1")
+
+    for command in ["doctor", "outbox wait", "dlq list", "inbox pause", "topics --topic b", "end-offsets --topic b"]:
+        terminal.run(f"brewctl {command}")
+    assert "created" not in terminal.run("brewctl migrate --inbox")
+    assert "pause" in terminal.run("brewctl audit")
+
+    for variable in ["DATABASE_URL", "BREW_OUTBOX_URL"]:
+        assert app.name in terminal.run(f"{variable}={app.url} brewctl outbox status")
+    assert "Kafka's address is unknown" in terminal.run(f"brewctl dlq list --url {app.url}", status=1)
+    assert app.name in terminal.run(f". .brew/dev.env; DATABASE_URL={app.url} brewctl outbox status")
+
+
 def test_each_delivery_prints_one_line(app: Application, terminal: Terminal) -> None:
     statuses = {b"a1": 500, b"b\x1b\n1": 422}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
@@ -144,7 +170,7 @@ def test_each_delivery_prints_one_line(app: Application, terminal: Terminal) -> 
     dev.await_output(f"{app.name} a unknown: the handler answered 204 No Content (")
 
     assert dev.output().count(f"{app.name} <- ") == len(app.requests)
-    assert "parked until `brewctl inbox retry --all`" in dev.output()
+    assert "parked until `brewctl inbox redrive --all`" in dev.output()
     assert app.requests[0].headers["authorization"] == f"Bearer {TOKEN}"
     assert TOKEN not in dev.output() + terminal.run("cat .brew/dev.env")
 

@@ -1,6 +1,7 @@
 """Tests how the console shows and controls consumers."""
 
 import json
+import re
 from typing import Any
 
 from harness.application import Application
@@ -16,7 +17,7 @@ def failures(console: Process) -> Any:
     return json.loads(admin_page(console, "/api/v1/failures").removeprefix("200 "))
 
 
-def test_waiting_events_are_shown_once_and_can_be_retried_or_skipped(app: Application) -> None:
+def test_waiting_events_are_shown_once_and_can_be_redriven_or_discarded(app: Application) -> None:
     answers = {b"a1": 422, b"b1": 500}
     app.serve(lambda request: answers.get(request.body) or app.apply(request))
     app.send("a1", "b1", "a2", "b2")
@@ -35,12 +36,44 @@ def test_waiting_events_are_shown_once_and_can_be_retried_or_skipped(app: Applic
     assert f'waiting_events{{group="{app.name}",state="parked"}} 1' in admin_page(console, "/metrics")
 
     del answers[b"a1"]
-    for key, action, label in [("a", "redrive", "Retry"), ("b", "discard", "Skip")]:
+    for key, action, label in [("a", "redrive", "Redrive"), ("b", "discard", "Discard")]:
         form = f"action={action}&waiting-event={events[key]['target']['id']}+{app.name}&reason=test"
         assert f"{label} 1 event?" in admin_page(console, "/actions/confirm", form)
         assert admin_page(console, "/actions", form).startswith("200")
     app.await_applied(3)
     assert sorted(app.applied()) == ["a1", "a2", "b2"]
+
+
+def test_rejected_event_is_parked_on_every_page_and_counts_once(app: Application) -> None:
+    answers = {b'"a1"': 422}
+    app.serve(lambda request: answers.get(request.body) or app.apply(request))
+    for event in ["a1", "a2", "b1"]:
+        app.sql(f"""select outbox_append('{event[0]}', '{app.name}', '"{event}"')""")
+    app.start("outbox-publisher")
+    app.start_receiver()
+    app.await_applied(1)
+    until("the waiting events", lambda: app.waiting() == 2 and app.waiting("dead_letter_offset is not null"))
+    console = app.start_console()
+    await_text(console, "/", "1 parked")
+    until("the dead letter", lambda: failures(console)["dead_letters"])
+
+    def states(path: str) -> list[str]:
+        return re.findall(f'{app.name} <span data-state="(.*?)"', admin_page(console, path))
+
+    assert states("/browse") == ["applied", "queued", "parked"]
+    assert states("/browse?state=parked") == states("/find?q=1") == ["parked"]
+    assert f"{app.name}: parked" in app.run("brewctl outbox find 1")
+    assert '"outcome": "dead-lettered"' in app.run("brewctl outbox find 1 --json")
+    pipeline = admin_page(console, "/")
+    assert "1 dead letter" not in pipeline and "Dead letters</a></dt><dd>0<" in pipeline
+
+    page = admin_page(console, "/find?q=1")
+    assert "1 failed attempt," in page and "0 failed" not in page
+    [target] = re.findall('name="waiting-event" value="(.*?)"', page)
+    answers.clear()
+    admin_page(console, "/actions", f"action=redrive&reason=test&waiting-event={target}")
+    app.run(f"brewctl outbox find a --applied-by {app.name}")
+    assert states("/browse") == ["applied"] * 3
 
 
 def test_stopped_receiver_is_shown_and_controlled_after_confirmation(app: Application) -> None:

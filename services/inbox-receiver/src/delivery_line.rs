@@ -21,7 +21,7 @@ pub(crate) fn print(settings: &'static Settings, request: &Request, answer: &Ans
     };
     let is_parked =
         request.tickets.len() == 1 && matches!(answer.outcome, Outcome::Rejected | Outcome::TooLarge);
-    let advice = if is_parked { "; parked until `brewctl inbox retry --all`" } else { "" };
+    let advice = if is_parked { "; parked until `brewctl inbox redrive --all`" } else { "" };
     let line = format!(
         "{} <- {subject}: {} ({} ms){advice}",
         settings.consumer,

@@ -48,7 +48,7 @@ pub(crate) const NO_PROOF: Reason = Reason {
         consumer's name and ce-id, in this database and schema; if the receiver has the wrong name or inbox, \
         correct that and undo nothing; otherwise stop every receiver, and then fix the handler; each stuck event \
         was posted at least twice, so undo all its effects if its id is still not in the inbox; \
-        then start the receivers, and run `brewctl inbox retry --all`",
+        then start the receivers, and run `brewctl inbox redrive --all`",
 };
 const DEAD_LETTER: Reason =
     Reason { label: "dead_letter", advice: "a dead letter cannot be written; check its topic and the ACLs" };

@@ -6,19 +6,20 @@ mod release;
 
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use cli_common::output::{note, printable};
-use operations::{
-    Database, Databases,
-    dead_letters::{self, Discovery, Filter, Queue},
-};
+use operations::dead_letters::{self, Discovery, Filter, Queue};
 
-use crate::{force::Force, target::Target};
+use crate::{
+    force::Force,
+    selector::{INBOX_URL, Selector},
+};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// List the dead letters that have not been redriven or discarded.
+    #[command(aliases = ["status", "parked"])]
     List {
         #[command(flatten)]
         selector: QueueSelector,
@@ -31,6 +32,7 @@ pub(crate) enum Command {
     /// Send dead letters back to their original topics, in order.
     ///
     /// Consumers skip any event that they have already applied.
+    #[command(alias = "retry")]
     Redrive {
         #[command(flatten)]
         decision: decide::Decision,
@@ -38,6 +40,7 @@ pub(crate) enum Command {
         force: Force,
     },
     /// Discard dead letters permanently and unblock their aggregates.
+    #[command(alias = "skip")]
     Discard(decide::Decision),
     /// Unblock an aggregate that is blocked by a dead letter which Kafka has since deleted.
     Release(release::Args),
@@ -47,32 +50,20 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct QueueSelector {
     #[command(flatten)]
-    target: Target,
+    databases: Selector,
     /// Select only this consumer, for example inventory-service.
     #[arg(long)]
     of: Option<String>,
     /// Select only this dead letter topic, for example brew.orders.v1.inventory-service.dlq.
     #[arg(long)]
     topic: Option<String>,
-    /// URL of the consumer's database, which holds its inbox.
-    #[arg(long, env = "BREW_INBOX_URL", hide_env_values = true)]
-    url: Option<String>,
-    /// The name of the source in --config whose database holds the consumer's inbox.
-    #[arg(long, requires = "config", conflicts_with = "url")]
-    source: Option<String>,
 }
 
 impl QueueSelector {
     /// Reads the selected dead letter topics. Skips the records that an operator has redriven or discarded.
     async fn open(&self) -> anyhow::Result<Vec<Queue>> {
-        let databases = match (&self.url, &self.source) {
-            (Some(url), _) => Databases::Own(vec![Database::at(url).context("--url")?]),
-            (None, Some(source)) => {
-                Databases::Own(vec![self.target.databases().await?.select(Some(source), "--source")?])
-            }
-            (None, None) => self.target.databases().await?,
-        };
-        let kafka = self.target.kafka(databases.is_shop())?;
+        let databases = self.databases.databases(std::env::var(INBOX_URL).ok()).await?;
+        let kafka = self.databases.target.kafka_for(&databases)?;
         let topics = dead_letters::topics(&kafka).await?;
         let filter = Filter { consumer: self.of.as_deref(), topic: self.topic.as_deref() };
         let mut subscriptions = dead_letters::subscriptions(&databases, &topics, filter).await?;

@@ -15,15 +15,13 @@ use operations::{
 use serde_json::json;
 
 use super::selector::{Consumer, ConsumerSelector};
-use crate::{attribution::Attribution, target::Target};
+use crate::attribution::Attribution;
 
 /// A retry does not need Kafka, so it waits only briefly for the list of receivers.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub(crate) struct Change {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     selector: ConsumerSelector,
     /// Show what would be done without changing anything.
@@ -66,7 +64,8 @@ impl Change {
     }
 
     async fn warn_of_unserved_topics(&self, database: &Database, name: &str) {
-        let find = async { anyhow::Ok(unserved_topics(database, &self.target.kafka(false)?, name).await?) };
+        let find =
+            async { anyhow::Ok(unserved_topics(database, &self.selector.kafka(database)?, name).await?) };
         let Ok(Ok(topics)) = tokio::time::timeout(GROUP_TIMEOUT, find).await else {
             note("Kafka cannot be queried, so it is unknown whether a receiver serves these events");
             return;
@@ -85,7 +84,7 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
     if action == Action::Discard {
         change.attribution.require_reason(change.dry_run)?;
     }
-    let database = change.selector.database()?;
+    let database = change.selector.database().await?;
     let Consumer { name, status } = change.selector.one().await?;
     ensure!(
         status.is_registered || status.waiting() > 0,
@@ -101,7 +100,7 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
     // Only this step needs Kafka. If it fails, the changes above are still printed.
     let decide_dead_letters = async {
         if ids.is_none() && status.keys_behind_dead_letters > 0 {
-            let kafka = change.target.kafka(false)?;
+            let kafka = change.selector.kafka(&database)?;
             outcomes.extend(
                 decide_held_keys(&database, &kafka, &name, keys, action, decider, change.dry_run).await?,
             );
@@ -131,7 +130,7 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
     if control == Control::AcceptGap {
         change.attribution.require_reason(change.dry_run)?;
     }
-    let database = change.selector.database()?;
+    let database = change.selector.database().await?;
     // A consumer with its own Kafka client has no status, but can be retired.
     let name = match &change.selector.of {
         Some(name) => name.clone(),
@@ -140,7 +139,7 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
 
     let decider = change.attribution.decider();
     let effect = if control == Control::Retire {
-        let kafka = change.target.kafka(false)?;
+        let kafka = change.selector.kafka(&database)?;
         control_consumer(&database, &kafka, &name, control, decider, change.dry_run).await?
     } else {
         control_in_database(&database, &name, control, decider, change.dry_run).await?
@@ -151,9 +150,9 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
 }
 
 pub(super) async fn retire_one_topic(change: Change, topic: &str) -> anyhow::Result<ExitCode> {
-    let database = change.selector.database()?;
+    let database = change.selector.database().await?;
     let name = change.selector.one().await?.name;
-    let kafka = change.target.kafka(false)?;
+    let kafka = change.selector.kafka(&database)?;
 
     let effect =
         retire_topic(&database, &kafka, &name, topic, change.attribution.decider(), change.dry_run).await?;
@@ -163,9 +162,9 @@ pub(super) async fn retire_one_topic(change: Change, topic: &str) -> anyhow::Res
 }
 
 pub(super) async fn export(change: Change) -> anyhow::Result<ExitCode> {
-    let database = change.selector.database()?;
+    let database = change.selector.database().await?;
     let name = change.selector.one().await?.name;
-    let kafka = change.target.kafka(false)?;
+    let kafka = change.selector.kafka(&database)?;
 
     let exported =
         export_waiting(&database, &kafka, &name, change.attribution.decider(), change.dry_run).await?;

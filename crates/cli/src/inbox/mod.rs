@@ -15,11 +15,14 @@ use crate::target::Target;
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Show each consumer's waiting events and gaps, and whether it is paused.
+    #[command(aliases = ["list", "parked"])]
     Status(status::Args),
     /// Try failed events again now. The later events of their keys follow once they are applied.
-    Retry(change::Decision),
+    #[command(alias = "retry")]
+    Redrive(change::Decision),
     /// Give up on failed events permanently. The later events of their keys go ahead without them.
-    Skip(change::Decision),
+    #[command(alias = "skip")]
+    Discard(change::Decision),
     /// Stop a receiver's deliveries. New events stay in Kafka.
     Pause(change::Change),
     /// Continue a paused receiver's deliveries.
@@ -61,8 +64,8 @@ pub(crate) enum Command {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(args) => status::run(args).await,
-        Command::Retry(decision) => change::decide(decision, Action::Redrive).await,
-        Command::Skip(decision) => change::decide(decision, Action::Discard).await,
+        Command::Redrive(decision) => change::decide(decision, Action::Redrive).await,
+        Command::Discard(decision) => change::decide(decision, Action::Discard).await,
         Command::Pause(args) => change::control(args, Control::Pause).await,
         Command::Resume(args) => change::control(args, Control::Resume).await,
         Command::AcceptGap(args) => change::control(args, Control::AcceptGap).await,

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail, ensure};
+use messaging::KafkaOptions;
 use operations::{
-    Database, Pool,
+    Database, Databases, Pool,
     internal::{ConsumerStatus, active_consumers, consumer_statuses, open_migrated},
 };
+
+use crate::selector::Selector;
 
 type Statuses = BTreeMap<String, ConsumerStatus>;
 
@@ -15,9 +18,8 @@ pub(crate) struct ConsumerSelector {
     /// The consumer's name in the inbox. It is optional if the database has one consumer.
     #[arg(long, value_name = "NAME")]
     pub(super) of: Option<String>,
-    /// URL of the consumer's database.
-    #[arg(long, env = "DATABASE_URL", hide_env_values = true)]
-    url: String,
+    #[command(flatten)]
+    databases: Selector,
 }
 
 pub(super) struct Consumer {
@@ -26,38 +28,42 @@ pub(super) struct Consumer {
 }
 
 impl ConsumerSelector {
-    pub(super) fn database(&self) -> anyhow::Result<Database> {
-        Database::at(&self.url).context("--url")
+    pub(super) async fn database(&self) -> anyhow::Result<Database> {
+        self.databases.inbox(self.of.as_deref()).await
+    }
+
+    pub(super) fn kafka(&self, database: &Database) -> anyhow::Result<KafkaOptions> {
+        self.databases.target.kafka_for(&Databases::Own(vec![database.clone()]))
     }
 
     /// Returns the consumer that --of names, or else every consumer that has a registration, offsets or waiting events.
     pub(super) async fn all(&self) -> anyhow::Result<Statuses> {
-        self.select(self.with_state().await?)
+        self.select(self.with_state().await?).await
     }
 
     /// Like [`Self::all`], but includes the consumers that store only their ids.
     pub(super) async fn all_known(&self) -> anyhow::Result<Statuses> {
         let mut statuses = self.with_state().await?;
-        for name in active_consumers(&self.database()?).await? {
+        for name in active_consumers(&self.database().await?).await? {
             statuses.entry(name).or_default();
         }
-        self.select(statuses)
+        self.select(statuses).await
     }
 
     async fn with_state(&self) -> anyhow::Result<Statuses> {
-        let database = self.database()?;
+        let database = self.database().await?;
         let mut pool = Pool::default();
         pool.give_back(&database, open_migrated(&database).await?);
         Ok(consumer_statuses(&mut pool, &database).await?)
     }
 
-    fn select(&self, mut statuses: Statuses) -> anyhow::Result<Statuses> {
+    async fn select(&self, mut statuses: Statuses) -> anyhow::Result<Statuses> {
         if let Some(only) = &self.of {
             statuses.retain(|name, _| name == only);
             ensure!(
                 !statuses.is_empty(),
                 "{only} has no registration, offsets or waiting events in {}; check --of and --url",
-                self.database()?.name
+                self.database().await?.name
             );
         }
         Ok(statuses)

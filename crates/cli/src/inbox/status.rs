@@ -65,7 +65,7 @@ impl FailedEvent {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let database = args.selector.database()?;
+    let database = args.selector.database().await?;
     let mut pool = Pool::default();
     let mut reports = Vec::new();
     // Scripts may rely on the entries of the released JSON.

@@ -10,27 +10,24 @@ use anyhow::{Context, ensure};
 use cli_common::output::{line, printable};
 use messaging::{Group, admin};
 use operations::{
-    Database, Pool,
+    Databases, Pool,
     dead_letters::{Subscription, TIMEOUT, consumed_topics},
     internal::{ID_HEADERS, compare_inbox, consumer_statuses, find_gaps},
     timestamp,
 };
 
-use crate::target::Target;
+use crate::selector::Selector;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    target: Target,
+    databases: Selector,
     /// The consumer's name in the inbox.
     #[arg(long)]
     of: String,
     /// The Kafka consumer group, if it has another name.
     #[arg(long)]
     group: Option<String>,
-    /// URL of the consumer's database.
-    #[arg(long, env = "DATABASE_URL", hide_env_values = true)]
-    url: String,
     /// Only records from this time on: 2026-03-01T12:00:00Z, or an age. The inbox must not have pruned their ids.
     #[arg(long, value_parser = timestamp::parse, default_value = "14d")]
     since: SystemTime,
@@ -46,8 +43,8 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let kafka = args.target.kafka(false)?;
-    let database = Database::at(&args.url).context("--url")?;
+    let database = args.databases.inbox(Some(&args.of)).await?;
+    let kafka = args.databases.target.kafka_for(&Databases::Own(vec![database.clone()]))?;
     let client = database.open().await?;
     let name = args.group.as_ref().unwrap_or(&args.of);
     let all_topics = Vec::from_iter(admin::topics(&kafka, TIMEOUT).await?.into_keys());

@@ -1,11 +1,19 @@
 //! `brewctl outbox find`, which follows an event from its outbox row through Kafka to each consumer.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
+use anyhow::{Context, ensure};
 use cli_common::output::{line, note, printable};
-use operations::find::{DEFAULT_DEPTH, Event, find};
+use operations::{
+    find::{DEFAULT_DEPTH, Event, Search, find},
+    internal::EventState,
+};
+use tokio::time::{Instant, sleep};
 
 use super::PipelineSelector;
+
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if nothing was found, or if a database or Kafka could not be read.")]
@@ -17,6 +25,9 @@ pub(crate) struct Args {
     /// Search this many of the newest rows of each outbox. A search by outbox id also finds older rows.
     #[arg(long, default_value_t = DEFAULT_DEPTH, value_parser = clap::value_parser!(u32).range(1..))]
     depth: u32,
+    /// Fail unless this consumer applies the newest matching event within 30 seconds.
+    #[arg(long, value_name = "CONSUMER")]
+    applied_by: Option<String>,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
@@ -24,9 +35,17 @@ pub(crate) struct Args {
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let databases = args.selector.all().await?;
-    let search =
-        find(&databases, &args.selector.outboxes.target.kafka(databases.is_shop())?, &args.id, args.depth)
-            .await?;
+    let kafka = args.selector.target().kafka_for(&databases)?;
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    let search = loop {
+        let search = find(&databases, &kafka, &args.id, args.depth).await?;
+        let is_done = args.applied_by.iter().all(|consumer| require_applied(&search, consumer).is_ok());
+        if is_done || search.events.is_empty() || Instant::now() >= deadline {
+            break search;
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+
     if args.json {
         line(serde_json::to_string_pretty(&search)?);
     } else {
@@ -40,8 +59,35 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         search.searched.iter().for_each(|range| note(format_args!("searched {range}")));
         search.problems.iter().for_each(|problem| note(format_args!("error: {problem}")));
     }
+
+    if let Some(consumer) = &args.applied_by {
+        require_applied(&search, consumer)?;
+    }
     let failed = search.events.is_empty() || !search.problems.is_empty();
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn require_applied(search: &Search, consumer: &str) -> anyhow::Result<()> {
+    ensure!(search.problems.is_empty(), "the event cannot be followed: {}", search.problems.join("; "));
+    let latest =
+        search.events.last().context("no event matches; check that the application writes to this schema")?;
+    // A transaction that began earlier can have drawn a higher id.
+    let same_outbox = search.events.iter().filter(|event| event.outbox == latest.outbox);
+    let Event { state, topic, results, .. } =
+        same_outbox.max_by_key(|event| event.outbox_id).unwrap_or(latest);
+
+    // A consumer with an inbox for each tenant has the event in only one of them.
+    let results = results.iter().filter(|result| result.consumer == consumer);
+    let result = results.max_by_key(|result| result.state != EventState::NotApplied);
+    if result.is_some_and(|result| result.state == EventState::Applied) {
+        return Ok(());
+    }
+
+    ensure!(*state == "published", "the event has not reached the topic {topic}; run `brewctl doctor`");
+    let result =
+        result.with_context(|| format!("no consumer {consumer} is known to read the topic {topic}"))?;
+    let reason = result.reason.as_deref().unwrap_or("check its topics, and run `inbox-receiver doctor`");
+    anyhow::bail!("the event is {} at {consumer}: {}", result.state.label(), printable(reason))
 }
 
 fn show(event: &Event) {
@@ -55,9 +101,9 @@ fn show(event: &Event) {
     for (copy, position) in event.records.iter().enumerate() {
         field(if copy == 0 { "record" } else { "duplicate" }, position);
     }
-    for verdict in &event.verdicts {
-        field("consumer", &format!("{}: {}", verdict.consumer, verdict.outcome));
-        verdict.reason.iter().for_each(|reason| field("", reason));
+    for result in &event.results {
+        field("consumer", &format!("{}: {}", result.consumer, result.state.label()));
+        result.reason.iter().for_each(|reason| field("", reason));
     }
     event.trace_id.iter().for_each(|id| field("trace", id));
     field(if event.payload_kind == "json" { "payload" } else { event.payload_kind }, &event.payload);

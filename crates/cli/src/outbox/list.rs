@@ -31,7 +31,7 @@ pub(crate) struct Filter {
     #[arg(long = "type", value_name = "TYPE")]
     event_type: Option<String>,
     /// Only rows of this aggregate, for example order-42.
-    #[arg(long)]
+    #[arg(long = "key", alias = "aggregate", value_name = "KEY")]
     aggregate: Option<String>,
     /// Print JSON, for scripts.
     #[arg(long)]

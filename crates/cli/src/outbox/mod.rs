@@ -24,7 +24,8 @@ use tokio_postgres::Client;
 
 use crate::{
     force::Force,
-    target::{Target, own_databases},
+    selector::{INBOX_URL, OUTBOX_URL, Selector, require_among},
+    target::Target,
 };
 
 #[derive(Subcommand)]
@@ -55,6 +56,7 @@ pub(crate) enum Command {
         json: bool,
     },
     /// Retry rows that failed to publish. The later events of an aggregate follow once its failed row is published.
+    #[command(alias = "retry")]
     Redrive {
         #[command(flatten)]
         decision: parked::Decision,
@@ -67,6 +69,7 @@ pub(crate) enum Command {
     /// Leave rows parked, but publish the later events of their aggregates.
     SkipHead(parked::Decision),
     /// Discard failed rows permanently and unblock their aggregates.
+    #[command(alias = "skip")]
     Discard(parked::Decision),
     /// Send published rows again, selected by id, topic, aggregate or time. Consumers skip the events that they have
     /// already applied.
@@ -153,14 +156,11 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct OutboxSelector {
     #[command(flatten)]
-    pub(crate) target: Target,
+    databases: Selector,
     /// The outbox to use, by its name in `outbox status`, in the publisher's log or in the outbox-source header. In the
     /// shop, the default is order-service.
     #[arg(long)]
     of: Option<String>,
-    /// URL of the outbox's database (postgres://user:password@host:port/name). --of and --config take precedence.
-    #[arg(long, env = "BREW_OUTBOX_URL", hide_env_values = true)]
-    url: Option<String>,
 }
 
 /// Selects outboxes, and the databases of their consumers.
@@ -169,11 +169,15 @@ pub(crate) struct PipelineSelector {
     #[command(flatten)]
     pub(crate) outboxes: OutboxSelector,
     /// URL of a consumer's database, if its inbox is not beside the outbox. Can be repeated.
-    #[arg(long, env = "BREW_INBOX_URL", hide_env_values = true)]
+    #[arg(long, env = INBOX_URL, hide_env_values = true)]
     inbox_url: Vec<String>,
 }
 
 impl PipelineSelector {
+    pub(crate) fn target(&self) -> &Target {
+        &self.outboxes.databases.target
+    }
+
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         let mut databases = self.outboxes.all().await?;
         if let Databases::Own(all) = &mut databases {
@@ -196,27 +200,42 @@ impl OutboxSelector {
     /// Returns the command-line options that select this outbox. They are inserted into the commands that `brewctl`
     /// suggests to the operator. The value of `--url` is left out, because it may contain a password.
     fn option(&self) -> String {
-        let config = self.target.config.as_ref().map(|path| format!("--config {}", path.display()));
-        let of = self.of.as_ref().map(|of| format!("--of {of}"));
+        let config = self.databases.target.config.as_ref().map(|path| format!("--config {}", path.display()));
+        let of = self.of.as_ref().or(self.databases.source.as_ref()).map(|of| format!("--of {of}"));
         let url = self.url().map(|_| "--url ...".to_owned());
         [config, of, url].into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
-    fn url(&self) -> Option<&str> {
-        self.url.as_deref().filter(|_| self.of.is_none() && self.target.config.is_none())
+    /// `--of` and `--config` select an outbox by its name, and take precedence over a URL.
+    fn is_named(&self) -> bool {
+        self.of.is_some() || self.databases.target.config.is_some()
+    }
+
+    fn url(&self) -> Option<String> {
+        let url = self.databases.url.clone().or_else(|| std::env::var(OUTBOX_URL).ok());
+        url.filter(|_| !self.is_named() && self.databases.source.is_none())
+    }
+
+    fn refuse_other_url(&self, selected: &[Database]) -> anyhow::Result<()> {
+        let Some(url) = self.databases.url.as_ref().filter(|_| self.is_named()) else { return Ok(()) };
+        let urls = Vec::from_iter(selected.iter().map(|database| database.url.as_str()));
+        require_among(url, &urls, if self.of.is_some() { "--url and --of" } else { "--url and --config" })
     }
 
     async fn one(&self) -> anyhow::Result<Database> {
         let option = if self.url().is_some() { "?schema= in --url" } else { "--of" };
         let known = self.known().await?;
-        let selected = known.select(self.of.as_deref(), option);
+        let mut selected = known.select(self.of.as_deref(), option);
         if selected.is_err()
             && let (Some(name), Databases::Own(all)) = (&self.of, &known)
-            && let Some(found) = alias::find(all, name, self.target.uses_default_source()?).await
+            && let Some(found) = alias::find(all, name, self.databases.target.uses_default_source()?).await
         {
-            return Ok(found.clone());
+            selected = Ok(found.clone());
         }
-        Ok(selected?)
+
+        let selected = selected?;
+        self.refuse_other_url(std::slice::from_ref(&selected))?;
+        Ok(selected)
     }
 
     /// Returns the outbox that `--of` selects. Without `--of`, returns the outboxes at `--url`. Without either option,
@@ -229,10 +248,13 @@ impl OutboxSelector {
     }
 
     async fn known(&self) -> anyhow::Result<Databases> {
-        match self.url() {
-            Some(url) => own_databases([Database::at(url).context("--url")?]).await,
-            None => self.target.databases().await,
+        if self.databases.url.is_none() || !self.is_named() {
+            return self.databases.databases(self.url()).await;
         }
+
+        let known = self.databases.target.databases().await?;
+        self.refuse_other_url(known.all())?;
+        Ok(known)
     }
 
     /// Returns the outboxes that `brewctl outbox status` shows. Unlike [`Self::all`], it uses `BREW_OUTBOX_URL` only if
@@ -240,8 +262,8 @@ impl OutboxSelector {
     /// this variable.
     async fn all_for_status(&self) -> anyhow::Result<Databases> {
         if self.url().is_some()
-            && self.url == std::env::var("BREW_OUTBOX_URL").ok()
-            && let Ok(known) = self.target.databases().await
+            && self.url() == std::env::var(OUTBOX_URL).ok()
+            && let Ok(Some(known)) = self.databases.target.explicit_databases().await
         {
             return Ok(known);
         }
@@ -249,7 +271,7 @@ impl OutboxSelector {
     }
 
     async fn kafka(&self) -> anyhow::Result<KafkaOptions> {
-        self.target.kafka(self.url().is_none() && self.target.databases().await?.is_shop())
+        self.databases.target.kafka_for(&self.known().await?)
     }
 
     /// Returns why the selected rows must not be sent again.

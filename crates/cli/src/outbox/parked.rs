@@ -24,8 +24,11 @@ pub(crate) struct Decision {
     #[command(flatten)]
     attribution: Attribution,
     /// The ids of the outbox rows.
-    #[arg(required_unless_present = "all", conflicts_with = "all")]
+    #[arg(required_unless_present_any = ["all", "key"], conflicts_with_all = ["all", "key"])]
     outbox_id: Vec<i64>,
+    /// Select the failed events of this key, but not the events behind them. Can be repeated.
+    #[arg(long, conflicts_with = "all")]
+    key: Vec<String>,
     /// Select every row that failed to publish.
     #[arg(long)]
     all: bool,
@@ -85,7 +88,7 @@ pub(super) async fn decide(
         decision.attribution.require_reason(decision.dry_run)?;
     }
     let mut client = decision.selector.open().await?;
-    let ids = if decision.all { failed_ids(&client, action).await? } else { decision.outbox_id.clone() };
+    let ids = selected_ids(&client, action, &decision).await?;
     if let Some(force) = force {
         let mut selection = ::outbox::Selection::default();
         selection.ids = Some(ids.clone());
@@ -93,8 +96,8 @@ pub(super) async fn decide(
     }
     for id in ids {
         match decide_one(&mut client, action, id, &decision).await {
-            // The row was published after `--all` selected it, so skip it.
-            Err(::outbox::Error::NotParked(_)) if decision.all => {}
+            // The row was published after `--all` or `--key` selected it, so skip it.
+            Err(::outbox::Error::NotParked(_)) if decision.outbox_id.is_empty() => {}
             decided => decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?,
         }
     }
@@ -102,8 +105,10 @@ pub(super) async fn decide(
 }
 
 pub(super) async fn reroute(decision: Decision, topic: &str, force: Force) -> anyhow::Result<ExitCode> {
-    let Decision { selector, attribution, outbox_id: ids, dry_run, .. } = decision;
-    let mut client = selector.open().await?;
+    let mut client = decision.selector.open().await?;
+    let ids = selected_ids(&client, Action::Redrive, &decision).await?;
+    let Decision { selector, attribution, dry_run, .. } = decision;
+
     force
         .check(async { Ok(reroute_objection(&client, &selector.kafka().await?, &ids, topic).await?) })
         .await?;
@@ -115,18 +120,33 @@ pub(super) async fn reroute(decision: Decision, topic: &str, force: Force) -> an
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the ids of all failed rows to which `action` applies. The ids are collected before any row is changed, so
+/// Returns the ids of the selected rows to which `action` applies. The ids are collected before any row is changed, so
 /// that `--all` affects only failures that the operator could have seen. For example, discarding a row unblocks the
 /// next row of its aggregate. If that row fails too, the same command must not discard it.
-async fn failed_ids(client: &Client, action: Action) -> Result<Vec<i64>, ::outbox::Error> {
-    let (mut ids, mut after) = (Vec::new(), i64::MIN);
+async fn selected_ids(
+    client: &Client,
+    action: Action,
+    decision: &Decision,
+) -> Result<Vec<i64>, ::outbox::Error> {
+    if !decision.outbox_id.is_empty() {
+        return Ok(decision.outbox_id.clone());
+    }
+
+    let is_selected = |row: &&Parked| decision.all || decision.key.contains(&row.aggregate_id);
+    let applies = |row: &&Parked| row.parked || action != Action::SkipHead;
+    let mut ids = Vec::new();
+    let mut after = i64::MIN;
     loop {
         let found = ::outbox::parked(client, after, LIMIT).await?;
-        let Some(last) = found.last() else { return Ok(ids) };
+        let Some(last) = found.last() else { break };
         after = last.outbox_id;
-        let applies = |row: &&Parked| row.parked || action != Action::SkipHead;
-        ids.extend(found.iter().filter(applies).map(|row| row.outbox_id));
+        ids.extend(found.iter().filter(is_selected).filter(applies).map(|row| row.outbox_id));
     }
+
+    if ids.is_empty() {
+        note("no failed events match");
+    }
+    Ok(ids)
 }
 
 async fn decide_one(
@@ -141,7 +161,7 @@ async fn decide_one(
         "{}{} row {id} of {}, {} row(s) behind it",
         if decision.dry_run { "would " } else { "" },
         action.as_str(),
-        row.aggregate_id,
+        printable(&row.aggregate_id),
         row.behind
     ));
     if action == Action::Redrive && row.parked && row.behind == 0 {

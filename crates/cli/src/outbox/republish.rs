@@ -19,7 +19,7 @@ pub(crate) struct Args {
     #[arg(long, group = "selection")]
     topic: Option<String>,
     /// Only rows of this aggregate, for example order-42.
-    #[arg(long, group = "selection")]
+    #[arg(long = "key", alias = "aggregate", value_name = "KEY", group = "selection")]
     aggregate: Option<String>,
     /// Only the rows with these ids, separated by commas.
     #[arg(long, group = "selection", value_delimiter = ',')]

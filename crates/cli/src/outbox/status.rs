@@ -81,6 +81,14 @@ async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(Outbox
         note(format_args!("{} has an inbox, but no outbox", database.name));
         return Ok(None);
     }
+    let is_installed: bool =
+        client.query_typed_one("select to_regclass('outbox') is not null", &[]).await?.try_get(0)?;
+    ensure!(
+        is_installed,
+        "{} has no outbox; check the URL's ?schema=, or run `brewctl migrate`",
+        database.name
+    );
+
     let outbox = status(&mut client, &database.name, count).await?;
     let bridges = bridge::bridges(&client).await?;
     let stream = connector::status(&client).await?;

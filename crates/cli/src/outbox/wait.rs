@@ -30,7 +30,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     choice.context("Postgres does not answer")??;
 
     let databases = args.selector.all().await?;
-    let kafka = args.selector.outboxes.target.kafka(databases.is_shop())?;
+    let kafka = args.selector.target().kafka_for(&databases)?;
     let mut outstanding = Outstanding::new(&databases, &kafka)?;
 
     loop {

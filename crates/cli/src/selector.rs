@@ -1,0 +1,76 @@
+//! The options with which every operator command selects its databases. docs/operations/commands.md has their order.
+
+use anyhow::{Context, ensure};
+use database::{
+    ConnectionString,
+    internal::{is_same_database, url_from_environment},
+};
+use operations::{Database, Databases};
+
+use crate::target::{Target, own_databases};
+
+pub(crate) const OUTBOX_URL: &str = "BREW_OUTBOX_URL";
+pub(crate) const INBOX_URL: &str = "BREW_INBOX_URL";
+
+#[derive(clap::Args)]
+pub(crate) struct Selector {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// URL of the database. The default is DATABASE_URL, or a `brewctl dev` that runs in this folder.
+    ///
+    /// Commands for an outbox also read BREW_OUTBOX_URL, and commands for a consumer also read BREW_INBOX_URL.
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    /// Use only the database of this source in the publisher's settings.
+    #[arg(long, conflicts_with = "url")]
+    pub(crate) source: Option<String>,
+}
+
+impl Selector {
+    /// Returns the databases of `--url` or `--source`, or else those at `default_url`, or else all known ones.
+    pub(crate) async fn databases(&self, default_url: Option<String>) -> anyhow::Result<Databases> {
+        if let Some(source) = &self.source {
+            let known = self.target.databases().await?;
+            return Ok(Databases::Own(vec![known.select(Some(source), "--source")?]));
+        }
+
+        match self.url.clone().or(default_url) {
+            Some(url) => own_databases([Database::at(&url).context("--url")?]).await,
+            None => self.target.databases().await,
+        }
+    }
+
+    /// Returns the database that holds the inbox of `consumer`.
+    pub(crate) async fn inbox(&self, consumer: Option<&str>) -> anyhow::Result<Database> {
+        let url = url_from_environment();
+        let variable = if url.is_some() { "DATABASE_URL" } else { INBOX_URL };
+        let url = url.or_else(|| std::env::var(INBOX_URL).ok());
+        if self.url.is_none()
+            && self.source.is_none()
+            && self.target.config.is_some()
+            && let Some(url) = &url
+        {
+            let agreement = self.target.require_configured(url, &format!("{variable} and --config"));
+            agreement.context("pass the consumer's database with --url")?;
+        }
+
+        let databases = self.databases(url).await?;
+        // Each of the shop's databases has the name of its consumer.
+        Ok(databases.select(consumer.filter(|_| databases.is_shop()), "--source")?)
+    }
+}
+
+/// Fails unless `url` has the database and the schema of one of `others`. `conflict` names the two selectors.
+pub(crate) fn require_among(url: &str, others: &[&str], conflict: &str) -> anyhow::Result<()> {
+    let schema = |url: &str| {
+        let url = url.parse::<ConnectionString>().ok();
+        url.as_ref().and_then(|url| url.get("schema")).unwrap_or("public").to_owned()
+    };
+    let is_pattern = |url: &str| ConnectionString::schema_pattern(url).is_some();
+    let agrees = |other: &&str| {
+        is_same_database(url, other) && (schema(url) == schema(other) || is_pattern(url) || is_pattern(other))
+    };
+
+    ensure!(others.iter().any(agrees), "{conflict} select different databases or schemas");
+    Ok(())
+}
