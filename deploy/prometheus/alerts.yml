@@ -1,7 +1,6 @@
 # Severity `page` needs an immediate response. Severity `ticket` can wait for working hours.
 # Each alert has an entry in docs/operations/runbook.md and a test in alerts_test.yml (`make test-alerts`).
-# Edit this file in deploy/prometheus. Then copy it to deploy/helm/outbox-publisher, and regenerate prometheus-rule.yaml
-# with the command at the top of that file. `make manifests` checks that the three match.
+# This file is the only source of the alerts. After a change, run deploy/generate_alerts.sh.
 groups:
   - name: outbox
     rules:
