@@ -246,12 +246,11 @@ def alerts() -> Iterator[str]:
     """Checks that the Prometheus operator's rules and the chart's alerts match alerts.yml."""
     folder = ROOT / "deploy" / "prometheus"
     plain, resource = (yaml.safe_load((folder / name).read_text()) for name in ("alerts.yml", "prometheus-rule.yaml"))
-    if plain["groups"] != resource["spec"]["groups"]:
-        yield "prometheus-rule.yaml is not alerts.yml; its head says how it is made"
-    if (CHART / "alerts.yml").read_text() != (folder / "alerts.yml").read_text():
-        yield f"the chart's alerts differ; copy alerts.yml to {CHART.relative_to(ROOT)}"
+    if not plain["groups"] == resource["spec"]["groups"] == yaml.safe_load((CHART / "alerts.yml").read_text())["groups"]:
+        yield "a generated copy differs from alerts.yml; run deploy/generate_alerts.sh"
 
 
+ALLOW_SECOND_OUTBOX = "--set=migration.allowSecondOutbox=true"
 REQUIRED_VALUES = ["image.registry=example.com/brew", "kafka.brokers=kafka:9092", "sources.ratings.secret=database"]
 OPTIONAL_VALUES = ["serviceAccountName=cloud", "sources.ratings.migrationSecret=owner", "env.BREW__KAFKA__MAX_MESSAGE_BYTES=2000000"]
 OPTIONAL_VALUES += [f"{part}.enabled=true" for part in ("autoscaling", "monitoring", "console")]
@@ -316,6 +315,33 @@ def chart_receiver() -> Iterator[str]:
     yield from (f"the receiver has {text}" for text in ("/etc/brew/database", "BREW__RELAY") if text in pod)
 
 
+def chart_jobs() -> Iterator[str]:
+    """Checks that each workload of the production page mounts only its own logins."""
+    values = f"--values={ROOT}/docs/quickstart/values.yaml"
+    command = ["helm", "template", "test", str(CHART), values, "--set=topics.secrets={kafka-admin}"]
+    command += [f"--set={one}" for one in (*REQUIRED_VALUES, "serviceAccountName=cloud") if not one.startswith("sources.")]
+    objects = [one for one in yaml.safe_load_all(subprocess.check_output(command)) if one]
+    yield from (text for rule in (schema, restricted, services) for text in rule(objects))
+
+    mounted = {
+        name: [one["secret"]["secretName"] for one in spec["volumes"] if "secret" in one]
+        for name, _, spec in pods(objects)
+    }
+    if mounted != {
+        "Job test-brew-migrate": ["brew-owner"],
+        "Job test-brew-inbox-app": ["handler-token", "brew-owner"],
+        "Job test-brew-topics": ["kafka-admin"],
+        "Deployment test-publisher": ["brew-publisher"],
+        "Deployment test-rcv-app": ["brew-receiver", "handler-token"],
+        "Deployment test-console": ["brew-operator"],
+    }:
+        yield f"the workloads mount the wrong Secrets: {mounted}"
+
+    for option, is_guarded in [("--no-hooks=false", True), ("--is-upgrade", False), (ALLOW_SECOND_OUTBOX, False)]:
+        if (b"BREW_NO_SECOND_OUTBOX" in subprocess.check_output([*command, option])) != is_guarded:
+            yield f"with {option}, BREW_NO_SECOND_OUTBOX is wrongly present or absent"
+
+
 def chart_overrides() -> Iterator[str]:
     """Checks that a name, a security context, a priority class and the digests reach every workload."""
     prefix, publisher, console = "n" * 50, "sha256:" + "a" * 64, "sha256:" + "b" * 64
@@ -366,7 +392,8 @@ def main() -> int:
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
     complaints += [*production_rules.marks(), *production_rules.checklist(), *sizing.compose()]
-    complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides(), *chart_connector(), *chart_receiver())]
+    for check in (chart, chart_overrides, chart_connector, chart_receiver, chart_jobs):
+        complaints += [f"Helm chart: {text}" for text in check()]
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

@@ -8,7 +8,7 @@ image:
   tag: ""
   # Pins the image `outbox-publisher`, as sha256:HEX. A digest takes precedence over the tag.
   digest: ""
-  # The same for the image `brew`, which the console runs.
+  # The same for the image `brew`, which the console and the topics' Job run.
   consoleDigest: ""
   # The same for the image `inbox-receiver`.
   receiverDigest: ""
@@ -26,18 +26,23 @@ kafka:
 #     secret: ratings-database
 #     # Optional. The same for a role that may create tables. Only the migration Job mounts it.
 #     migrationSecret: ratings-owner
+#     # Optional. The same for an operator's role. Only the console mounts it.
+#     consoleSecret: ratings-operator
 #     # Optional. A Secret whose key `connector` has the file of a Debezium connector that Brew replaces. The URLs then
 #     # need a ?schema= that no other source uses.
 #     debeziumSecret: ratings-connector
 sources: {}
 
-# One Deployment of inbox-receiver for each entry (docs/outbox/receiver.md). The inbox must already be installed.
+# One Deployment of inbox-receiver for each entry (docs/outbox/receiver.md).
 #   loyalty:
 #     topics: [ratings]
 #     # If the URL contains a secret, set BREW__HANDLER__URL__FILE in `env` instead.
 #     url: http://loyalty:8000/events
 #     # A Secret whose key `url` has the URL of the application's database.
 #     secret: loyalty-database
+#     # Optional. The same for a role that may create tables. A Job then installs and upgrades the inbox.
+#     migrationSecret: loyalty-owner
+#     migrationArgs: [--receiver-role=brew_receiver, --app-role=loyalty]
 #     # Optional, with their defaults.
 #     consumer: loyalty
 #     batch: 0  # The maximum events per request, for a batch handler. 0 posts single requests.
@@ -60,6 +65,18 @@ replicas: 2
 migration:
   enabled: true
   args: []
+  # A first installation fails if it would create an outbox beside one that `sources` does not name.
+  allowSecondOutbox: false
+
+# A Job that runs `brewctl topics` before each installation and upgrade. It never changes an existing topic.
+topics:
+  # The event topics. If there are any, the Job also creates the receivers' dead letter topics.
+  create: []
+  # For example, --partitions=12.
+  args: []
+  # Only this Job gets these, so they can hold a Kafka login that may create topics.
+  secrets: []
+  env: {}
 
 # Containers that start before every Brew container and keep running, for example to renew a token. They can mount the
 # in-memory volume `tokens`, which Brew sees at /run/brew, and the scratch volume `tmp`.

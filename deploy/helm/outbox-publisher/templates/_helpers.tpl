@@ -1,4 +1,5 @@
-{{/* Each of these templates takes a list of the root context and a component: publisher, migration, console or rcv-NAME. */}}
+{{/* Each of these templates takes a list of the root context and a component: publisher, migration, console or rcv-NAME.
+For a migration, "brew.pod" also takes the Job between the two. */}}
 
 {{/* Selectors use it too, so that two aliases of this chart in one release do not select each other's pods. */}}
 {{- define "brew.instance" -}}
@@ -6,11 +7,10 @@
 {{- end }}
 
 {{/*
-Helm deletes any Job that has the hook's name, so that name must differ from a parent chart's RELEASE-migration.
-The longest name has 63 characters, which is the limit for a Job.
+With the suffix brew-migrate, a name has at most 63 characters, which is the limit for a Job.
 */}}
 {{- define "brew.name" -}}
-{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ ternary "brew-migrate" (last .) (eq (last .) "migration") }}
+{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ last . }}
 {{- end }}
 
 {{- define "brew.selector" -}}
@@ -31,16 +31,21 @@ labels:
 {{- $root := first . }}
 {{- $component := last . }}
 {{- $values := $root.Values }}
-{{- $secrets := $values.secrets }}
+{{- $job := ternary (index . 1) dict (eq $component "migration") }}
+{{- $secrets := concat $values.secrets ($job.secrets | default list) }}
+{{- $program := $job.program | default (ternary "brew" "outbox-publisher" (eq $component "console")) }}
+{{- $sources := dig "sources" $values.sources $job }}
 {{- $env := dict "BREW__KAFKA__BROKERS" $values.kafka.brokers "BREW__ADMIN__ADDRESS" "0.0.0.0:9100" "MALLOC_ARENA_MAX" 2 }}
 {{- $receiver := dict }}
 {{- if hasPrefix "rcv-" $component }}
   {{- $receiver = get $values.receivers (trimPrefix "rcv-" $component) }}
+  {{- $program = "inbox-receiver" }}
+  {{- $sources = dict }}
   {{- $secrets = concat $secrets (list $receiver.secret) ($receiver.secrets | default list) }}
   {{- $_ := set $env "BREW__DATABASE__URL__FILE" (printf "/etc/brew/%s/url" $receiver.secret) }}
 {{- end }}
-{{- range $name, $source := ternary $values.sources dict (empty $receiver) }}
-  {{- $secret := and (eq $component "migration") $source.migrationSecret | default $source.secret }}
+{{- range $name, $source := $sources }}
+  {{- $secret := get $source (printf "%sSecret" $component) | default $source.secret }}
   {{- $secrets = append $secrets $secret }}
   {{- $_ := set $env (printf "BREW__SOURCES__%s__URL__FILE" (upper $name)) (printf "/etc/brew/%s/url" $secret) }}
   {{- with $source.debeziumSecret }}
@@ -49,13 +54,13 @@ labels:
   {{- end }}
 {{- end }}
 {{- $secrets = uniq $secrets }}
-{{- /* A receiver would refuse the settings that only a publisher has. */}}
+{{- /* A receiver would refuse the settings that only a publisher has, and a Job with its own sources would misread them. */}}
 {{- range $name, $value := $values.env }}
-  {{- if or (empty $receiver) (not (regexMatch "^BREW__(SOURCES|RELAY|UPKEEP|KAFKA__TOPIC)_" $name)) }}
+  {{- if or (not (or $receiver (hasKey $job "sources"))) (not (regexMatch "^BREW__(SOURCES|RELAY|UPKEEP|KAFKA__TOPIC)_" $name)) }}
     {{- $_ := set $env $name $value }}
   {{- end }}
 {{- end }}
-{{- $env = mergeOverwrite $env ($receiver.env | default dict) (ternary $values.console.env dict (eq $component "console")) -}}
+{{- $env = mergeOverwrite $env ($receiver.env | default $job.env | default dict) (ternary $values.console.env dict (eq $component "console")) -}}
 metadata:
   labels:
     {{- include "brew.selector" . | nindent 4 }}
@@ -100,9 +105,8 @@ spec:
   {{- end }}
   containers:
     - name: {{ $component }}
-      {{- $program := ternary "brew" (ternary "outbox-publisher" "inbox-receiver" (empty $receiver)) (eq $component "console") }}
       {{- $image := printf "%s/%s:%s" $values.image.registry $program ($values.image.tag | default $root.Chart.AppVersion) }}
-      {{- $digest := ternary $values.image.consoleDigest $values.image.digest (eq $component "console") }}
+      {{- $digest := ternary $values.image.consoleDigest $values.image.digest (eq $program "brew") }}
       {{- $digest = ternary $digest $values.image.receiverDigest (empty $receiver) }}
       image: {{ list $image $digest | compact | join "@" | quote }}
       imagePullPolicy: {{ $values.image.pullPolicy }}

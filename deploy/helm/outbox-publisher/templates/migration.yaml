@@ -1,16 +1,54 @@
-{{- if and .Values.migration.enabled .Values.sources }}
-{{- $migration := list . "migration" -}}
-# A rollback does not run this Job, because an older publisher works with a newer schema.
+{{- /* Helm deletes any Job that has a hook's name, so each name starts with brew- to differ from a parent chart's. */}}
+{{- $jobs := list }}
+{{- $migration := .Values.migration }}
+{{- if and $migration.enabled .Values.sources }}
+  {{- $args := prepend $migration.args "migrate" }}
+  {{- /* A connector's outbox is meant to have a schema of its own. */}}
+  {{- $hasConnector := false }}
+  {{- range .Values.sources }}{{ $hasConnector = or $hasConnector .debeziumSecret }}{{ end }}
+  {{- $env := dict }}
+  {{- if and .Release.IsInstall (not $migration.allowSecondOutbox) (not $hasConnector) }}
+    {{- /* An older image ignores this variable, but would refuse the flag. */}}
+    {{- $env = dict "BREW_NO_SECOND_OUTBOX" "true" }}
+  {{- end }}
+  {{- $jobs = append $jobs (dict "name" "brew-migrate" "args" $args "env" $env) }}
+{{- end }}
+
+{{- range $name, $receiver := .Values.receivers }}
+  {{- if and $migration.enabled .migrationSecret }}
+    {{- $args := concat (list "migrate" "--inbox" "--no-outbox") (.migrationArgs | default list) }}
+    {{- $sources := dict "inbox" (dict "secret" .migrationSecret) }}
+    {{- $jobs = append $jobs (dict "name" (print "brew-inbox-" $name) "args" $args "sources" $sources "secrets" .secrets) }}
+  {{- end }}
+{{- end }}
+
+{{- $topics := .Values.topics | default dict }}
+{{- if $topics.create }}
+  {{- $args := concat (list "topics" "--skip-existing") ($topics.args | default list) }}
+  {{- range $topics.create }}{{ $args = append $args (print "--topic=" .) }}{{ end }}
+  {{- range $name, $receiver := .Values.receivers }}
+    {{- range .topics }}{{ $args = append $args (printf "--consumer=%s:%s" ($receiver.consumer | default $name) .) }}{{ end }}
+  {{- end }}
+  {{- $job := dict "name" "brew-topics" "program" "brew" "args" $args "sources" dict "secrets" $topics.secrets "env" $topics.env }}
+  {{- $jobs = append $jobs $job }}
+{{- end }}
+
+{{- range $position, $job := $jobs }}
+{{- $metadata := include "brew.metadata" (list $ "migration") | fromYaml }}
+---
+# A rollback does not run this Job, because an older version works with a newer schema.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "brew.metadata" $migration | nindent 2 }}
+  name: {{ include "brew.name" (list $ .name) | trunc 63 | trimSuffix "-" }}
+  labels: {{ toJson $metadata.labels }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: {{ quote $position }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 4
   template:
-    {{- include "brew.pod" $migration | nindent 4 }}
-          args: {{ prepend .Values.migration.args "migrate" | toJson }}
+    {{- include "brew.pod" (list $ $job "migration") | nindent 4 }}
+          args: {{ toJson .args }}
 {{- end }}
