@@ -68,8 +68,8 @@ brewctl outbox wait
 [ "$(curl --silent http://127.0.0.1:8000/points/customer-7)" = 10 ]
 SH
     new_database product
-    env PATH="$work/product/bin:$PATH" brewctl dev --topic ratings --handler http://127.0.0.1:8000/events -- \
-        sh -e first_event.sh "$target/python/bin/python"
+    env PATH="$work/product/bin:$PATH" brewctl dev --schema brew --topic ratings \
+        --handler http://127.0.0.1:8000/events -- sh -e first_event.sh "$target/python/bin/python"
 )
 
 test_install() {

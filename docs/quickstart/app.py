@@ -14,7 +14,9 @@ app = Flask(__name__)
 
 def transaction() -> psycopg.Connection[Any]:
     """The end of a `with` block commits. Use your application's connection pool instead."""
-    return psycopg.connect(os.environ["DATABASE_URL"], connect_timeout=5, options="-c statement_timeout=10s")
+    db = psycopg.connect(os.environ["DATABASE_URL"], connect_timeout=5)
+    db.execute("set local statement_timeout = '10s'")
+    return db
 
 
 @app.post("/ratings")
@@ -22,7 +24,7 @@ def rate() -> str:
     rating = request.get_json()
     with transaction() as db:
         db.execute("insert into ratings (id, stars) values (%s, %s)", [rating["id"], rating["stars"]])
-        db.execute("select outbox_append(%s, 'ratings', %s, 'coffee.rated')", [rating["customer"], Jsonb(rating)])
+        db.execute("select brew.outbox_append(%s, 'ratings', %s, 'coffee.rated')", [rating["customer"], Jsonb(rating)])
     return "rated\n"
 
 
@@ -30,7 +32,7 @@ def rate() -> str:
 def award_points() -> str:
     rating = request.get_json()
     with transaction() as db:
-        if db.execute("select inbox_accept('app', %s)", [request.headers["ce-id"]]).fetchone() == (True,):
+        if db.execute("select brew.inbox_accept('app', %s)", [request.headers["ce-id"]]).fetchone() == (True,):
             db.execute("insert into points (customer, amount) values (%s, 10)", [rating["customer"]])
     return "ok"
 

@@ -4,7 +4,7 @@
 # `brewctl dev` starts its Postgres and Kafka from this file too.
 
 x-environment: &environment
-  DATABASE_URL: postgresql://brew:brew@postgres:5432/app
+  DATABASE_URL: postgresql://brew:brew@postgres:5432/app?schema=brew
   KAFKA_BROKERS: kafka:9092
 
 x-token: &token
@@ -32,6 +32,8 @@ services:
     build: .
     environment:
       <<: [*environment, *token]
+      # Drivers refuse ?schema=. Without this search path, the role `brew` would create its tables in Brew's schema.
+      DATABASE_URL: postgresql://brew:brew@postgres:5432/app?options=-csearch_path%3Dpublic
     ports: ["127.0.0.1:${BREW_APP_PORT:-8000}:8000"]
     healthcheck:
       <<: *health
@@ -64,7 +66,7 @@ services:
   migrate:
     <<: *brew
     image: ${BREW_REGISTRY:-brew}/outbox-publisher:${BREW_VERSION:-dev}
-    command: [migrate, --inbox, --name=app]
+    command: [migrate, --inbox, --name=app, --no-second-outbox]
     restart: "no"
     depends_on:
       postgres: { condition: service_healthy }

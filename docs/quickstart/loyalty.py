@@ -9,13 +9,13 @@ def award_bonus() -> str:
     event = request.get_json()
     event_id = request.headers["ce-id"]
     with transaction() as db:
-        if db.execute("select inbox_accept('loyalty', %s)", [event_id]).fetchone() == (False,):
+        if db.execute("select brew.inbox_accept('loyalty', %s)", [event_id]).fetchone() == (False,):
             return "duplicate"
 
         if request.headers["ce-type"] == "coffee.rated" and event["stars"] == 5:
             db.execute(
-                """select outbox_follow_up('loyalty', %(cause)s, %(customer)s, 'bonuses',
-                                           jsonb_build_object('customer', %(customer)s::text), 'bonus.earned')""",
+                """select brew.outbox_follow_up('loyalty', %(cause)s, %(customer)s, 'bonuses',
+                                                jsonb_build_object('customer', %(customer)s::text), 'bonus.earned')""",
                 {"cause": event_id, "customer": event["customer"]},
             )
         elif request.headers["ce-type"] == "bonus.earned":
