@@ -155,7 +155,7 @@ class ConsoleTest:
         row.get_by_role("checkbox").check()
         page.get_by_label("Reason").fill("The topic name is invalid")
         self.confirm("Discard", 1)
-        expect(page.locator("main")).to_contain_text("There are no parked or retrying rows")
+        expect(page.locator("main")).to_contain_text("No outbox row has failed to publish")
 
     def test_an_event_is_republished_and_the_health_page_verifies_its_outbox(self):
         page = self.page

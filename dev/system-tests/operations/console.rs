@@ -122,6 +122,7 @@ async fn console_home_page_reports_that_postgres_and_kafka_are_unreachable() {
     for path in ["/browse", "/find", "/failures", "/health", "/audit"] {
         let page = console.page(path).await;
         assert!(page.contains("library: unreachable") && !page.contains("There are no"), "{path}: {page}");
+        assert!(!page.contains("No outbox row has failed"), "{path}: {page}");
     }
     let for_strangers =
         console.client.get(format!("http://{}/missing", console.address)).send().await.unwrap();

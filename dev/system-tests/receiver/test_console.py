@@ -70,6 +70,7 @@ def test_rejected_event_is_parked_on_every_page_and_counts_once(app: Application
     page = admin_page(console, "/find?q=1")
     assert "1 failed attempt," in page and "0 failed" not in page
     [target] = re.findall('name="waiting-event" value="(.*?)"', page)
+    assert f"`brewctl inbox` is {target.split()[0]}\n" in app.run("brewctl outbox find 1")
     answers.clear()
     admin_page(console, "/actions", f"action=redrive&reason=test&waiting-event={target}")
     app.run(f"brewctl outbox find a --applied-by {app.name}")

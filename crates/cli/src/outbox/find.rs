@@ -5,6 +5,7 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::{Context, ensure};
 use cli_common::output::{line, note, printable};
 use operations::{
+    actions::Kind,
     find::{DEFAULT_DEPTH, Event, Search, find},
     internal::EventState,
 };
@@ -104,6 +105,9 @@ fn show(event: &Event) {
     for result in &event.results {
         field("consumer", &format!("{}: {}", result.consumer, result.state.label()));
         result.reason.iter().for_each(|reason| field("", reason));
+        if let Some(target) = result.target.as_ref().filter(|target| target.kind == Kind::WaitingEvent) {
+            field("", &format!("its id for `brewctl inbox` is {}", target.id));
+        }
     }
     event.trace_id.iter().for_each(|id| field("trace", id));
     field(if event.payload_kind == "json" { "payload" } else { event.payload_kind }, &event.payload);

@@ -84,7 +84,10 @@ pub async fn decide_waiting(
 
     let mut effects = BTreeMap::new();
     for id in ids.unwrap_or_default() {
-        effects.insert(*id, Err("No parked or retrying event has this id."));
+        effects.insert(
+            *id,
+            Err("No parked or retrying event has this id. `brewctl inbox status` lists the ids."),
+        );
     }
     for group in selected {
         let consumer: &str = group.try_get("consumer")?;
