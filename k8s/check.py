@@ -302,15 +302,15 @@ def chart_alerts(objects: list[Yaml]) -> Iterator[str]:
 
 def chart_receiver() -> Iterator[str]:
     """Checks that a receiver gets its own database, and none of the publisher's secrets and settings."""
-    values = [f"receivers.loyalty.{value}" for value in ("topics={a,b}", "url=http://loyalty/events", "secret=points")]
-    values.append("receivers.loyalty.batch=100")
+    values = [f"receivers.late_fees.{value}" for value in ("topics={a,b}", "url=http://loyalty/events", "secret=points")]
+    values.append("receivers.late_fees.batch=100")
     rendered = helm_template(*OPTIONAL_VALUES, *values, "env.BREW__RELAY__BATCH_SIZE=10")
     if rendered.returncode:
         yield rendered.stderr
     objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
     yield from (text for rule in (schema, restricted, services, chart_alerts) for text in rule(objects))
-    pod = str([spec for name, _, spec in pods(objects) if name == "Deployment test-rcv-loyalty"])
-    wanted = ("/inbox-receiver:", "--topic=a,b", "--batch=100", "/etc/brew/points/url", "BREW__KAFKA__MAX_MESSAGE_BYTES")
+    pod = str([spec for name, _, spec in pods(objects) if name == "Deployment test-rcv-late-fees"])
+    wanted = ("/inbox-receiver:", "'a,b'", "'late_fees'", "'100'", "/etc/brew/points/url", "BREW__KAFKA__MAX_MESSAGE_BYTES")
     yield from (f"the receiver lacks {text}" for text in wanted if text not in pod)
     yield from (f"the receiver has {text}" for text in ("/etc/brew/database", "BREW__RELAY") if text in pod)
 

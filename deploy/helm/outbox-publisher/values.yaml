@@ -26,7 +26,8 @@ kafka:
 #     secret: ratings-database
 #     # Optional. The same for a role that may create tables. Only the migration Job mounts it.
 #     migrationSecret: ratings-owner
-#     # Optional. The same for an operator's role. Only the console mounts it.
+#     # Optional. The same for an operator's role. Only the console mounts it. In CDC or connector mode, the
+#     # Health page needs that role to have REPLICATION.
 #     consoleSecret: ratings-operator
 #     # Optional. A Secret whose key `connector` has the file of a Debezium connector that Brew replaces. The URLs then
 #     # need a ?schema= that no other source uses.
@@ -34,6 +35,7 @@ kafka:
 sources: {}
 
 # One Deployment of inbox-receiver for each entry (docs/outbox/receiver.md).
+# The name may have 30 lower-case letters, digits, hyphens and underscores. For any other name, set `consumer`.
 #   loyalty:
 #     topics: [ratings]
 #     # If the URL contains a secret, set BREW__HANDLER__URL__FILE in `env` instead.

@@ -10,7 +10,7 @@ For a migration, "brew.pod" also takes the Job between the two. */}}
 With the suffix brew-migrate, a name has at most 63 characters, which is the limit for a Job.
 */}}
 {{- define "brew.name" -}}
-{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ last . }}
+{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ last . | replace "_" "-" }}
 {{- end }}
 
 {{- define "brew.selector" -}}
@@ -60,7 +60,14 @@ labels:
     {{- $_ := set $env $name $value }}
   {{- end }}
 {{- end }}
-{{- $env = mergeOverwrite $env ($receiver.env | default $job.env | default dict) (ternary $values.console.env dict (eq $component "console")) -}}
+{{- $env = mergeOverwrite $env ($receiver.env | default $job.env | default dict) (ternary $values.console.env dict (eq $component "console")) }}
+{{- with $receiver }}
+  {{- /* Unlike flags, variables also reach `kubectl exec -- inbox-receiver doctor`. */}}
+  {{- $_ := set $env "BREW__CONSUMER" (.consumer | default (trimPrefix "rcv-" $component)) }}
+  {{- $_ := set $env "BREW__TOPICS" (join "," .topics) }}
+  {{- with .url }}{{ $_ := set $env "BREW__HANDLER__URL" . }}{{ end }}
+  {{- with .batch }}{{ $_ := set $env "BREW__HANDLER__BATCH" (int .) }}{{ end }}
+{{- end -}}
 metadata:
   labels:
     {{- include "brew.selector" . | nindent 4 }}
@@ -104,7 +111,7 @@ spec:
     {{- end }}
   {{- end }}
   containers:
-    - name: {{ $component }}
+    - name: {{ $component | replace "_" "-" }}
       {{- $image := printf "%s/%s:%s" $values.image.registry $program ($values.image.tag | default $root.Chart.AppVersion) }}
       {{- $digest := ternary $values.image.consoleDigest $values.image.digest (eq $program "brew") }}
       {{- $digest = ternary $digest $values.image.receiverDigest (empty $receiver) }}

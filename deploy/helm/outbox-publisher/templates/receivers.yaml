@@ -10,15 +10,6 @@ spec:
     matchLabels: {{- include "brew.selector" $receiver | nindent 6 }}
   template:
     {{- include "brew.pod" $receiver | nindent 4 }}
-          args:
-            - {{ printf "--consumer=%s" ($values.consumer | default $name) | quote }}
-            - {{ printf "--topic=%s" (join "," $values.topics) | quote }}
-            {{- with $values.url }}
-            - {{ printf "--url=%s" . | quote }}
-            {{- end }}
-            {{- with $values.batch }}
-            - {{ printf "--batch=%d" (int .) | quote }}
-            {{- end }}
           ports:
             - { name: admin, containerPort: 9100 }
           livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5 }
