@@ -7,13 +7,14 @@ url = conninfo_to_dict(os.environ["DATABASE_URL"])
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
-        "NAME": url["dbname"],
-        "USER": url.get("user"),
-        "PASSWORD": url.get("password"),
-        "HOST": url.get("host"),
-        "PORT": url.get("port"),
-        # Keeps Django out of the schema brew, even if the role is also named brew.
-        "OPTIONS": {"options": "-c search_path=public"},
+        "NAME": url.pop("dbname"),
+        "USER": url.pop("user", ""),
+        "PASSWORD": url.pop("password", ""),
+        "HOST": url.pop("host", ""),
+        "PORT": url.pop("port", ""),
+        # The rest of the URL includes sslmode.
+        # The search path keeps Django out of the schema brew, even if the role is also named brew.
+        "OPTIONS": {**url, "options": "-c search_path=public"},
     }
 }
 INSTALLED_APPS = ["ratings"]
