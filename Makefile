@@ -192,6 +192,9 @@ k8s-netpol: $(VENV)/ready ## Test the network policies in the cluster (docs/oper
 k8s-helm: $(VENV)/ready ## Install, upgrade and roll back the Helm chart under load, from the brew/*:dev images
 	@$(VENV)/python k8s/helm_test.py
 
+k8s-guide: $(VENV)/ready ## Run docs/outbox/production.md from its Markdown, from the brew/*:dev images
+	@$(HARNESS_PYTHON) k8s/guide_test.py
+
 k8s-production: $(VENV)/ready ## Run the production overlay between stand-ins, from the brew/*:dev images
 	@$(HARNESS_PYTHON) k8s/production_test.py
 

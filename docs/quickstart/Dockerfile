@@ -2,7 +2,7 @@ FROM debian:trixie-slim
 # The Debian release determines the package versions.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends gunicorn python3-flask python3-psycopg \
+    && apt-get install --yes --no-install-recommends curl gunicorn python3-flask python3-psycopg \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /app
 COPY --chmod=644 app.py .
