@@ -1,4 +1,4 @@
-//! The check that no other outbox of a source's database has rows that nobody publishes.
+//! Reports another outbox in a source's database if it has pending rows and no publisher.
 
 use database::ConnectionString;
 use outbox::{Error, SessionOptions, internal::connect_as, shared::observe_replicas};
@@ -15,9 +15,8 @@ use crate::{
 const MAX_NEIGHBOURS: usize = 20;
 const UNCHECKED_FIX: &str = "as their owner, run `brewctl outbox status` with ?schema=* in the URL";
 
-/// Lists those of the schemas $1 whose outbox has held rows, starting with the ones that no publisher has registered
-/// in. The sizes of tables need no privileges. An outbox that Debezium may be streaming is left out, because its rows
-/// are never marked.
+/// Lists each schema in $1 whose outbox has held rows. It reads only the sizes of tables, which need no privileges.
+/// An outbox that Debezium may be streaming is left out, because its rows are never marked.
 const USED_OUTBOXES: &str = "
     select nspname::text as schema, pg_relation_size(replicas.oid) = 0 as lacks_publisher
       from pg_namespace n
