@@ -85,7 +85,7 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
         change.attribution.require_reason(change.dry_run)?;
     }
     let database = change.selector.database().await?;
-    let Consumer { name, status } = change.selector.one().await?;
+    let Consumer { name, status } = change.selector.one(&database).await?;
     ensure!(
         status.is_registered || status.waiting() > 0,
         "{name} is not registered by inbox-receiver; resolve its dead letters with `brewctl dlq`"
@@ -134,7 +134,7 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
     // A consumer with its own Kafka client has no status, but can be retired.
     let name = match &change.selector.of {
         Some(name) => name.clone(),
-        None => change.selector.one().await?.name,
+        None => change.selector.one(&database).await?.name,
     };
 
     let decider = change.attribution.decider();
@@ -151,7 +151,7 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
 
 pub(super) async fn retire_one_topic(change: Change, topic: &str) -> anyhow::Result<ExitCode> {
     let database = change.selector.database().await?;
-    let name = change.selector.one().await?.name;
+    let name = change.selector.one(&database).await?.name;
     let kafka = change.selector.kafka(&database)?;
 
     let effect =
@@ -163,7 +163,7 @@ pub(super) async fn retire_one_topic(change: Change, topic: &str) -> anyhow::Res
 
 pub(super) async fn export(change: Change) -> anyhow::Result<ExitCode> {
     let database = change.selector.database().await?;
-    let name = change.selector.one().await?.name;
+    let name = change.selector.one(&database).await?.name;
     let kafka = change.selector.kafka(&database)?;
 
     let exported =

@@ -37,40 +37,39 @@ impl ConsumerSelector {
     }
 
     /// Returns the consumer that --of names, or else every consumer that has a registration, offsets or waiting events.
-    pub(super) async fn all(&self) -> anyhow::Result<Statuses> {
-        self.select(self.with_state().await?).await
+    pub(super) async fn all(&self, database: &Database) -> anyhow::Result<Statuses> {
+        self.select(database, Self::with_state(database).await?)
     }
 
     /// Like [`Self::all`], but includes the consumers that store only their ids.
-    pub(super) async fn all_known(&self) -> anyhow::Result<Statuses> {
-        let mut statuses = self.with_state().await?;
-        for name in active_consumers(&self.database().await?).await? {
+    pub(super) async fn all_known(&self, database: &Database) -> anyhow::Result<Statuses> {
+        let mut statuses = Self::with_state(database).await?;
+        for name in active_consumers(database).await? {
             statuses.entry(name).or_default();
         }
-        self.select(statuses).await
+        self.select(database, statuses)
     }
 
-    async fn with_state(&self) -> anyhow::Result<Statuses> {
-        let database = self.database().await?;
+    async fn with_state(database: &Database) -> anyhow::Result<Statuses> {
         let mut pool = Pool::default();
-        pool.give_back(&database, open_migrated(&database).await?);
-        Ok(consumer_statuses(&mut pool, &database).await?)
+        pool.give_back(database, open_migrated(database).await?);
+        Ok(consumer_statuses(&mut pool, database).await?)
     }
 
-    async fn select(&self, mut statuses: Statuses) -> anyhow::Result<Statuses> {
+    fn select(&self, database: &Database, mut statuses: Statuses) -> anyhow::Result<Statuses> {
         if let Some(only) = &self.of {
             statuses.retain(|name, _| name == only);
             ensure!(
                 !statuses.is_empty(),
                 "{only} has no registration, offsets or waiting events in {}; check --of and --url",
-                self.database().await?.name
+                database.name
             );
         }
         Ok(statuses)
     }
 
-    pub(super) async fn one(&self) -> anyhow::Result<Consumer> {
-        let mut all = self.all().await?;
+    pub(super) async fn one(&self, database: &Database) -> anyhow::Result<Consumer> {
+        let mut all = self.all(database).await?;
         if all.len() > 1 {
             bail!("--of must be one of: {}", Vec::from_iter(all.into_keys()).join(", "));
         }

@@ -69,7 +69,11 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut pool = Pool::default();
     let mut reports = Vec::new();
     // Scripts may rely on the entries of the released JSON.
-    let statuses = if args.json { args.selector.all().await? } else { args.selector.all_known().await? };
+    let statuses = if args.json {
+        args.selector.all(&database).await?
+    } else {
+        args.selector.all_known(&database).await?
+    };
     for (consumer, status) in statuses {
         let failures = waiting_failures(&mut pool, &database, &consumer, args.count as usize).await?;
         let events = failures.into_iter().map(FailedEvent::new).collect::<anyhow::Result<_>>()?;
