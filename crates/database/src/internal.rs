@@ -9,14 +9,30 @@ pub use crate::{
 
 /// The variable in which `brewctl dev` passes the URL of its own database, with Brew's schema.
 pub const DEV_URL: &str = "BREW_DEV_URL";
+/// The URL parameters that only Brew understands.
+const BREW_PARAMETERS: [&str; 3] = ["schema=", "password_file=", "password_command="];
 
 /// Returns `DATABASE_URL`. If that is the database of `brewctl dev`, adds Brew's schema. The variable itself lacks the
 /// schema, because the application's driver would refuse it.
 #[must_use]
 pub fn url_from_environment() -> Option<String> {
     let url = std::env::var("DATABASE_URL").ok()?;
-    let with_schema = std::env::var(DEV_URL).ok().filter(|dev| dev.starts_with(&format!("{url}?schema=")));
+    let with_schema = std::env::var(DEV_URL).ok().filter(|dev| plain_url(dev) == url);
     Some(with_schema.unwrap_or(url))
+}
+
+/// Removes the parameters that an application's driver would refuse.
+#[must_use]
+pub fn plain_url(url: &str) -> String {
+    let keep_plain = |list: &str, separator| {
+        let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
+        list.split(separator).filter(is_plain).collect::<Vec<_>>().join(separator)
+    };
+    match url.rsplit_once('?') {
+        _ if !url.contains("://") => keep_plain(url, " "),
+        Some((base, query)) => format!("{base}?{}", keep_plain(query, "&")).trim_end_matches('?').to_owned(),
+        None => url.to_owned(),
+    }
 }
 
 /// Whether two URLs name one database in the same way. Their logins and schemas can differ.
@@ -35,4 +51,24 @@ pub fn is_same_database(one: &str, other: &str) -> bool {
 #[must_use]
 pub fn with_incarnation(sql: &str) -> String {
     sql.replace(":incarnation", include_str!("../sql/incarnation.sql"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_url_lacks_only_brews_parameters() {
+        for (url, plain) in [
+            ("postgres://h/app", "postgres://h/app"),
+            ("postgres://h/app?schema=brew", "postgres://h/app"),
+            (
+                "postgres://h/app?schema=brew&sslmode=require&password_file=/p",
+                "postgres://h/app?sslmode=require",
+            ),
+            ("host=h schema=brew dbname=app", "host=h dbname=app"),
+        ] {
+            assert_eq!(plain_url(url), plain);
+        }
+    }
 }

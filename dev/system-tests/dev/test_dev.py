@@ -113,6 +113,16 @@ def test_command_gets_a_plain_url_and_sets_the_exit_code(app: Application, termi
     assert app.sql("select count(*) from public.inbox_consumers") == 0
 
 
+def test_commands_find_the_schema_if_the_given_url_has_a_query(app: Application, terminal: Terminal) -> None:
+    command = use_servers(terminal, app)
+    terminal.environment["DATABASE_URL"] += "?sslmode=disable"
+    app.serve(app.apply)
+
+    terminal.run(f"{command} --schema brew -- sh -c 'brewctl doctor && brewctl inbox pause'")
+
+    assert app.sql("select is_paused from brew.inbox_consumers")
+
+
 def test_schema_is_shared_with_the_applications_migration(terminal: Terminal) -> None:
     assert "--schema" in terminal.run("brewctl dev --topic ratings --schema 'tenant_*'", status=2)
     dev = terminal.start_dev("brewctl dev --topic ratings --schema events --handler http://127.0.0.1:1")

@@ -3,6 +3,7 @@
 use std::{ffi::OsString, process::Stdio};
 
 use anyhow::{Context, ensure};
+use database::internal::{DEV_URL, plain_url};
 use tokio::process::Command;
 
 use super::{APPLICATION, handler::Handler, servers::Addresses, workspace::TOKEN};
@@ -13,8 +14,6 @@ const LOG_FILTER: &str = "error,relay=warn,inbox_receiver::report=warn,inbox_rec
 const MAX_RETRY_DELAY_MS: &str = "2000";
 /// A handler that waits at a breakpoint must not delay Ctrl-C for long.
 const DRAIN_GRACE_MS: &str = "3000";
-/// The URL parameters that only Brew understands.
-const BREW_PARAMETERS: [&str; 3] = ["schema=", "password_file=", "password_command="];
 
 pub(super) struct Programs<'a> {
     pub(super) addresses: &'a Addresses,
@@ -91,42 +90,10 @@ impl Programs<'_> {
         command.env("DATABASE_URL", plain_url(url));
         // The application's tests call `brewctl outbox wait`, which needs the schema.
         command.env("BREW_OUTBOX_URL", url);
-        command.env(database::internal::DEV_URL, url);
+        command.env(DEV_URL, url);
         command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
         command.env("CONSUMER_NAME", consumer);
         command.env(TOKEN, self.token);
         Some(command)
-    }
-}
-
-pub(super) fn plain_url(url: &str) -> String {
-    let keep_plain = |list: &str, separator| {
-        let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
-        list.split(separator).filter(is_plain).collect::<Vec<_>>().join(separator)
-    };
-    match url.rsplit_once('?') {
-        _ if !url.contains("://") => keep_plain(url, " "),
-        Some((base, query)) => format!("{base}?{}", keep_plain(query, "&")).trim_end_matches('?').to_owned(),
-        None => url.to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn plain_url_lacks_only_brews_parameters() {
-        for (url, plain) in [
-            ("postgres://h/app", "postgres://h/app"),
-            ("postgres://h/app?schema=brew", "postgres://h/app"),
-            (
-                "postgres://h/app?schema=brew&sslmode=require&password_file=/p",
-                "postgres://h/app?sslmode=require",
-            ),
-            ("host=h schema=brew dbname=app", "host=h dbname=app"),
-        ] {
-            assert_eq!(plain_url(url), plain);
-        }
     }
 }

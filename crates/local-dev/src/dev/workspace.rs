@@ -10,10 +10,10 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use cli_common::profile::{Profile, state_root};
-use database::internal::DEV_URL;
+use database::internal::{DEV_URL, plain_url};
 use uuid::Uuid;
 
-use super::{programs::plain_url, servers::Addresses};
+use super::servers::Addresses;
 use crate::local::own;
 
 pub(super) const TOKEN: &str = "BREW__HANDLER__TOKEN";
