@@ -24,15 +24,29 @@ pub fn url_from_environment() -> Option<String> {
 /// Removes the parameters that an application's driver would refuse.
 #[must_use]
 pub fn plain_url(url: &str) -> String {
-    let keep_plain = |list: &str, separator| {
-        let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
-        list.split(separator).filter(is_plain).collect::<Vec<_>>().join(separator)
-    };
-    match url.rsplit_once('?') {
-        _ if !url.contains("://") => keep_plain(url, " "),
-        Some((base, query)) => format!("{base}?{}", keep_plain(query, "&")).trim_end_matches('?').to_owned(),
-        None => url.to_owned(),
+    let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
+    if !url.contains("://") {
+        return Vec::from_iter(split_keywords(url).filter(is_plain)).join(" ");
     }
+
+    let Some((base, query)) = url.rsplit_once('?') else { return url.to_owned() };
+    let query = Vec::from_iter(query.split('&').filter(is_plain)).join("&");
+    format!("{base}?{query}").trim_end_matches('?').to_owned()
+}
+
+/// Splits at each space that is neither quoted nor escaped.
+fn split_keywords(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    text.split(move |character| {
+        if std::mem::take(&mut is_escaped) {
+            return false;
+        }
+
+        is_escaped = character == '\\';
+        is_quoted ^= character == '\'';
+        character == ' ' && !is_quoted
+    })
 }
 
 /// Whether two URLs name one database in the same way. Their logins and schemas can differ.
@@ -67,6 +81,8 @@ mod tests {
                 "postgres://h/app?sslmode=require",
             ),
             ("host=h schema=brew dbname=app", "host=h dbname=app"),
+            (r"host=h password_command='cat \' /p' dbname=app", "host=h dbname=app"),
+            (r"password='a schema=b' password_file=/a\ b", "password='a schema=b'"),
         ] {
             assert_eq!(plain_url(url), plain);
         }
