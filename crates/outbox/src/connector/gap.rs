@@ -69,10 +69,10 @@ pub async fn accept_gap(
     match slot {
         SlotState::Usable { .. } if skip == Skip::Everything => {
             gaps.push(state.new_gap("an operator skipped the unread WAL".to_owned()).to_string());
-            state.progress = progress_from(wal_end(client).await?);
+            state.progress = progress_from(flush_wal(client).await?);
         }
         SlotState::Usable { confirmed, .. } if skips_unreadable => {
-            let unread = confirmed.max(state.progress.lsn)..wal_end(client).await?;
+            let unread = confirmed.max(state.progress.lsn)..flush_wal(client).await?;
             let lsn = Box::pin(first_readable(client, url, &state.definition, unread.clone())).await?;
             let skipped = format!(
                 "an operator skipped the WAL from {} to {}",
@@ -102,6 +102,16 @@ pub async fn accept_gap(
     tx.execute(record, &[&decider.who, &decider.why, &gaps.join("\n")]).await?;
     tx.commit().await?;
     Ok(gaps)
+}
+
+/// Returns an LSN after every commit so far. With `synchronous_commit = off`, the latest commits are not yet flushed.
+async fn flush_wal(client: &mut Client) -> Result<u64, Error> {
+    let tx = database::session::begin(client).await?;
+    // A commit flushes the WAL only if its transaction has written to it, which a row lock does.
+    tx.batch_execute("set local synchronous_commit = local; select from outbox_stream for update").await?;
+    tx.commit().await?;
+
+    wal_end(client).await
 }
 
 async fn load(client: &Client) -> Result<State, Error> {

@@ -368,6 +368,21 @@ async fn from_now_discards_the_unread_events() {
 }
 
 #[tokio::test]
+async fn from_now_discards_an_event_whose_commit_is_not_yet_flushed() {
+    let Some(server) = Server::if_any().await else { return };
+    let fixture = Captured::on(server.database(Vec::new()).await, testkit::kafka(), "").await;
+    fixture.execute("alter system set wal_writer_delay = '10s'").await;
+    fixture.execute("select pg_reload_conf()").await;
+    fixture.published().await;
+    fixture.execute(&format!("set local synchronous_commit = off; {INSERT}")).await;
+
+    assert!(fixture.brewctl("accept-gap --from-now --why test").await.contains("skipped the unread WAL"));
+
+    fixture.insert(1, &["a"]).await;
+    assert_eq!(fixture.published().await, "a=1");
+}
+
+#[tokio::test]
 async fn second_takeover_is_a_gap() {
     let fixture = Captured::new("").await;
     fixture.published().await;
