@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from harness.application import Application
@@ -87,6 +88,19 @@ def test_doctor_fails_until_a_neighbouring_outbox_is_published(app: Application,
     app.start("outbox-publisher", DATABASE_URL=neighbour)
     until("the publisher", lambda: app.sql("select count(*) from box.outbox_replicas"))
     assert ("cannot check 1" in app.run(doctor)) != can_read
+
+
+def test_doctor_warns_of_a_neighbour_that_a_slot_may_be_streaming(app: Application) -> None:
+    app.run(f"brewctl migrate --url {app.url}?schema=box")
+    app.sql("create publication neighbour for table box.outbox")
+    app.sql(f"""insert into box.outbox (aggregate_id, topic, payload, created_at)
+                values ('a', '{app.name}', '1', now() - interval '2 minutes')""")
+    assert "has rows and no publisher" in app.run("brewctl doctor", status=1)
+
+    # A temporary slot is active for as long as its session lasts.
+    with psycopg.connect(app.url, autocommit=True) as reader:
+        reader.execute("select pg_create_logical_replication_slot(current_database(), 'pgoutput', true)")
+        assert "unless Debezium streams" in app.run("brewctl doctor")
 
 
 def test_existing_topic_can_have_another_partition_count(app: Application) -> None:

@@ -16,17 +16,17 @@ const MAX_NEIGHBOURS: usize = 20;
 const UNCHECKED_FIX: &str = "as their owner, run `brewctl outbox status` with ?schema=* in the URL";
 
 /// Lists each schema in $1 whose outbox has held rows. It reads only the sizes of tables, which need no privileges.
-/// An outbox that Debezium may be streaming is left out, because its rows are never marked.
+/// The catalog does not tell which publication a slot reads.
 const USED_OUTBOXES: &str = "
-    select nspname::text as schema, pg_relation_size(replicas.oid) = 0 as lacks_publisher
+    select nspname::text as schema, pg_relation_size(replicas.oid) = 0 as lacks_publisher,
+           exists (select from pg_publication_rel, pg_replication_slots
+                    where prrelid = outbox.oid and active and database = current_database()) as may_be_streamed
       from pg_namespace n
       join pg_class outbox on outbox.relnamespace = n.oid and outbox.relname = 'outbox'
       join pg_class replicas on replicas.relnamespace = n.oid and replicas.relname = 'outbox_replicas'
      where nspname = any ($1)
        and exists (select from pg_inherits where inhparent = outbox.oid and pg_relation_size(inhrelid) > 0)
-       and not exists (select from pg_publication_rel, pg_replication_slots
-                        where prrelid = outbox.oid and active and database = current_database())
-     order by lacks_publisher desc, schema";
+     order by may_be_streamed, lacks_publisher desc, schema";
 
 /// Checks each database once.
 pub(super) async fn check(settings: &Settings, report: &mut Report) {
@@ -61,7 +61,13 @@ async fn check_database(
     for row in used.iter().take(MAX_NEIGHBOURS) {
         let schema: &str = row.try_get("schema")?;
         let lacks_publisher: bool = row.try_get("lacks_publisher")?;
+        let may_be_streamed: bool = row.try_get("may_be_streamed")?;
         match is_abandoned(&session, schema).await.or(lacks_publisher.then_some(true)) {
+            // Debezium neither registers nor marks rows.
+            Some(true) if may_be_streamed => report.warning(
+                format_args!("another outbox, in the schema {schema}, has rows and no publisher of Brew's"),
+                "unless Debezium streams that outbox, start its publisher",
+            ),
             Some(true) => report.problem(
                 format_args!("another outbox, in the schema {schema}, has rows and no publisher"),
                 format_args!(
