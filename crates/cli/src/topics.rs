@@ -48,7 +48,7 @@ pub(crate) struct Args {
     /// min.insync.replicas is set to one less than the replication factor, but to at least 1.
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=10))]
     replication: Option<i32>,
-    /// Do not check the partition counts of existing topics.
+    /// Do not check the partition counts of existing event and dead letter topics.
     #[arg(long)]
     skip_existing: bool,
     /// How long to wait for Kafka to become reachable.
