@@ -59,7 +59,7 @@ async fn add_results(pool: &mut Pool, consumers: &Consumers, rows: &mut [Row]) -
         row.results = readers.map(|consumer| ConsumerResult::unknown(&consumer.name)).collect();
     }
 
-    // A consumer with an inbox for each tenant most likely has an event beside that event's outbox.
+    // A consumer can have one inbox per tenant. The likeliest inbox is in the schema of the event's outbox.
     let mut subscriptions = Vec::from_iter(&consumers.subscriptions);
     subscriptions.sort_by_key(|one| rows.iter().all(|row| row.outbox != one.database.name));
 

@@ -1,4 +1,4 @@
--- Grants the role `grantee` what its `job` needs, on those of Brew's objects that the schema has.
+-- Grants the role `grantee` what its `job` needs. Objects that the schema lacks are skipped.
 -- src/install/privileges.rs declares these two variables, `with_outbox` and `own_schema`.
     callers_path text := current_setting('search_path');
     wanted record;
