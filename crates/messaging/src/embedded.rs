@@ -44,6 +44,17 @@ impl EmbeddedBroker {
         self.0.request_errors(RDKafkaApiKey::Produce, &[error]);
     }
 
+    /// Stores the next `accepted` produce requests, and fails the `refused` ones after them as out of order. A real
+    /// broker refuses every request after a gap in the sequence, but this one checks sequences only in transactions.
+    #[doc(hidden)]
+    pub fn break_sequence(&self, accepted: usize, refused: usize) {
+        let mut errors = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR; accepted];
+        errors.resize(accepted + refused, RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER);
+
+        self.0.clear_request_errors(RDKafkaApiKey::Produce);
+        self.0.request_errors(RDKafkaApiKey::Produce, &errors);
+    }
+
     /// Fails the next produce requests as a broker without LZ4 does. For tests.
     #[doc(hidden)]
     pub fn refuse_compression(&self, requests: usize) {

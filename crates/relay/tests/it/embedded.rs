@@ -53,17 +53,18 @@ async fn relay_resends_the_unacknowledged_rows_with_a_new_producer_after_a_fatal
     fixture.append().await;
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 200 });
 
-    fixture.broker.refuse_as_out_of_order();
+    fixture.broker.break_sequence(2, 200);
     fixture.append().await;
     let turn = relay.drain_once().await;
     let Err(TurnError::Send { acknowledged, failure: ProducerFailure::Fatal(_) }) = turn else {
         panic!("expected a fatal producer failure: {turn:?}")
     };
-    assert!(acknowledged < 200);
+    assert!((1..200).contains(&acknowledged));
     let (marked, delivered) = (fixture.marked().await, fixture.delivered().await);
     assert!(marked.iter().all(|id| delivered.ids.contains(id)), "a marked row is missing from Kafka");
     assert_eq!(marked.len(), 200 + acknowledged);
 
+    fixture.broker.break_sequence(0, 0);
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 200 - acknowledged });
     relay.close().await;
     let delivered = fixture.delivered().await;
