@@ -1,6 +1,6 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
-use crate::ConnectionString;
+use crate::{ConnectionString, connection_string::syntax::keywords};
 pub use crate::{
     connection_string::schema::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
     failure::{is_event_error, sqlstate},
@@ -25,28 +25,14 @@ pub fn url_from_environment() -> Option<String> {
 #[must_use]
 pub fn plain_url(url: &str) -> String {
     let is_plain = |parameter: &&str| !BREW_PARAMETERS.iter().any(|name| parameter.starts_with(name));
-    if !url.contains("://") {
-        return Vec::from_iter(split_keywords(url).filter(is_plain)).join(" ");
+    if let Some(found) = keywords(url.trim()) {
+        let plain: String = found.iter().map(|keyword| keyword.source).filter(is_plain).collect();
+        return plain.trim_end().to_owned();
     }
 
     let Some((base, query)) = url.rsplit_once('?') else { return url.to_owned() };
     let query = Vec::from_iter(query.split('&').filter(is_plain)).join("&");
     format!("{base}?{query}").trim_end_matches('?').to_owned()
-}
-
-/// Splits at each space that is neither quoted nor escaped.
-fn split_keywords(text: &str) -> impl Iterator<Item = &str> {
-    let mut is_quoted = false;
-    let mut is_escaped = false;
-    text.split(move |character| {
-        if std::mem::take(&mut is_escaped) {
-            return false;
-        }
-
-        is_escaped = character == '\\';
-        is_quoted ^= character == '\'';
-        character == ' ' && !is_quoted
-    })
 }
 
 /// Whether two URLs name one database in the same way. Their logins and schemas can differ.
@@ -82,6 +68,7 @@ mod tests {
             ),
             ("host=h schema=brew dbname=app", "host=h dbname=app"),
             (r"host=h password_command='cat \' /p' dbname=app", "host=h dbname=app"),
+            ("password=it's schema='brew'", "password=it's"),
             (r"password='a schema=b' password_file=/a\ b", "password='a schema=b'"),
         ] {
             assert_eq!(plain_url(url), plain);

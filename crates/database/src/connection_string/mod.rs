@@ -5,7 +5,7 @@
 //! parameter names of Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
 
 pub(crate) mod schema;
-mod syntax;
+pub(crate) mod syntax;
 
 use std::{collections::BTreeMap, str::FromStr};
 

@@ -18,7 +18,10 @@ pub(super) fn split(text: &str) -> Result<Parameters, ConnectionStringError> {
             _ => Err(Malformed(EXPECTED_FORM)),
         },
         None if text.is_empty() => Err(Malformed(EXPECTED_FORM)),
-        None => keywords(text).ok_or(Malformed(EXPECTED_FORM)),
+        None => {
+            let found = keywords(text).ok_or(Malformed(EXPECTED_FORM))?;
+            Ok(found.into_iter().map(|keyword| (keyword.name.to_owned(), keyword.value)).collect())
+        }
     }
 }
 
@@ -69,7 +72,14 @@ fn host_and_port(server: &str) -> (&str, &str) {
     }
 }
 
-fn keywords(mut text: &str) -> Option<Parameters> {
+pub(crate) struct Keyword<'a> {
+    name: &'a str,
+    value: String,
+    /// The parameter as it was written, with its quotes, its escapes and the spaces after it.
+    pub(crate) source: &'a str,
+}
+
+pub(crate) fn keywords(mut text: &str) -> Option<Vec<Keyword<'_>>> {
     let mut parameters = Vec::new();
     while !text.is_empty() {
         let (name, rest) = text.split_once('=')?;
@@ -88,8 +98,11 @@ fn keywords(mut text: &str) -> Option<Parameters> {
                 (Some(other), _) => value.push(other),
             }
         }
-        parameters.push((name.to_owned(), value));
-        text = characters.as_str().trim_start();
+
+        let following = characters.as_str().trim_start();
+        let source = text.strip_suffix(following)?;
+        parameters.push(Keyword { name, value, source });
+        text = following;
     }
     Some(parameters)
 }
