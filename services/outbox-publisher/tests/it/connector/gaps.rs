@@ -315,7 +315,7 @@ async fn other_publication_that_omits_unread_events_stops_the_stream() {
 }
 
 #[tokio::test]
-async fn renamed_table_that_leaves_the_publication_is_not_taken_for_a_copy() {
+async fn renamed_table_that_leaves_the_publication_is_reported_as_a_gap() {
     let other = "create table other (like outbox including all)";
     let fixture = Captured::new(&format!("{other}; {PUBLISH_ONE_TABLE}, other")).await;
     fixture.configure("table.include.list=");
@@ -398,7 +398,7 @@ async fn second_takeover_is_a_gap() {
 }
 
 #[tokio::test]
-async fn doctors_fix_lets_the_stream_release_wal_in_a_read_only_database() {
+async fn stream_works_in_a_read_only_database_after_the_fix_that_doctor_prints() {
     let mut fixture = Captured::new("").await;
     let name = fixture.database.name().to_owned();
     fixture.execute(&format!("create role {name} login superuser password 'p'")).await;
