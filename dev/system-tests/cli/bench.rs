@@ -17,7 +17,11 @@ fn number(value: &Value) -> f64 {
 async fn bench_reports_its_measurements_for_a_small_workload() {
     let lab = Lab::new("bench");
     let out = lab.state.join("out");
-    let stdout = lab.brew(&format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display())).await;
+    let arguments = format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display());
+    let (code, stdout, stderr) = lab.try_brew(&arguments, None).await;
+    assert_eq!(code, Some(0), "{stdout}{stderr}");
+    assert!(!stderr.contains("brew_connection_check"), "CDC's expected probe was logged: {stderr}");
+
     let all: Value = serde_json::from_str(&stdout).unwrap();
     let (medians, measured) = (&all["medians"], &all["measured"]);
     for part in ["drain", "cdc", "exactly_once", "fetch_and_mark", "produce", "consumer"] {

@@ -7,10 +7,13 @@ use database::internal::{DEV_URL, plain_url};
 use tokio::process::Command;
 
 use super::{APPLICATION, handler::Handler, servers::Addresses, workspace::TOKEN};
-use crate::{output::note, service_command::service_command};
+use crate::{
+    output::note,
+    service_command::{ONLY_ERRORS, service_command},
+};
 
 /// The warnings that a developer must act on. A failed delivery already has its own line.
-const LOG_FILTER: &str = "error,relay=warn,inbox_receiver::report=warn,inbox_receiver::serve=warn";
+const WARNINGS: &str = "relay=warn,inbox_receiver::report=warn,inbox_receiver::serve=warn";
 const MAX_RETRY_DELAY_MS: &str = "2000";
 /// A handler that waits at a breakpoint must not delay Ctrl-C for long.
 const DRAIN_GRACE_MS: &str = "3000";
@@ -76,7 +79,7 @@ impl Programs<'_> {
         command.env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
         command.env(telemetry::internal::PLAIN_LOGS, "true");
         if std::env::var_os("RUST_LOG").is_none() {
-            command.env("RUST_LOG", LOG_FILTER);
+            command.env("RUST_LOG", format!("{ONLY_ERRORS},{WARNINGS}"));
         }
         command
     }
