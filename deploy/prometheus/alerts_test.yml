@@ -267,7 +267,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, group: order-service}
             exp_annotations:
-              summary: order-service has dead-lettered records in the last 15 minutes
+              summary: order-service has new or unresolved dead letters
               runbook: docs/operations/runbook.md#deadletters
       - {eval_time: 25m, alertname: DeadLetters, exp_alerts: []}
   - name: an order is stuck
@@ -457,19 +457,20 @@ tests:
             exp_annotations:
               summary: 'ratings cannot deliver the events of some keys: no_proof'
               runbook: docs/operations/runbook.md#keysarestuck
-  - name: the console sees new dead letters
+  - name: the console sees dead letters until they are resolved
     interval: 1m
     input_series:
       - series: 'brew_group_dead_letters{group="ratings"}'
-        values: '0x4 100x10'
+        values: '0x4 100x120 0x5'
     alert_rule_test:
       - {eval_time: 4m, alertname: DeadLetters, exp_alerts: []}
-      - eval_time: 10m
+      - {eval_time: 128m, alertname: DeadLetters, exp_alerts: []}
+      - eval_time: 120m
         alertname: DeadLetters
         exp_alerts:
           - exp_labels: {severity: ticket, group: ratings}
             exp_annotations:
-              summary: 'ratings has dead-lettered records in the last 15 minutes'
+              summary: 'ratings has new or unresolved dead letters'
               runbook: docs/operations/runbook.md#deadletters
   - name: the console sees a lag
     interval: 1m

@@ -171,14 +171,14 @@ groups:
           summary: '{{ $labels.group }} has passed events that its inbox lacks'
           runbook: docs/operations/runbook.md#inboxlacksevents
       - alert: DeadLetters
+        # Only the console knows whether a dead letter is resolved.
         expr: >-
           sum by (group) (increase(brew_consumer_dead_letters_total[15m])) > 0
           or max by (group) (brew_group_dead_letters) > 0
-          unless max by (group) (brew_group_dead_letters) <= max by (group) (brew_group_dead_letters offset 15m)
         labels:
           severity: ticket
         annotations:
-          summary: '{{ $labels.group }} has dead-lettered records in the last 15 minutes'
+          summary: '{{ $labels.group }} has new or unresolved dead letters'
           runbook: docs/operations/runbook.md#deadletters
   - name: shop
     rules:
