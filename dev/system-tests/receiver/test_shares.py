@@ -58,10 +58,10 @@ def test_key_passes_the_backlog_of_a_slow_key(app: Application) -> None:
 
 
 @pytest.mark.alone
-def test_backlog_uses_half_of_the_limit_and_stops_only_its_partition(app: Application) -> None:
+def test_backlog_stops_only_its_partition_at_the_limit(app: Application) -> None:
     serve_slow_key(app)
     app.send(*(f"a{number}" for number in range(30_000)))
-    receiver = app.start_receiver(waiting__max_rows="40000")
+    receiver = app.start_receiver(waiting__max_rows="10000")
     until("the stored backlog", lambda: app.waiting() >= 10_000)
 
     app.send("b1", partition=1)
@@ -70,6 +70,32 @@ def test_backlog_uses_half_of_the_limit_and_stops_only_its_partition(app: Applic
     assert app.waiting() <= 20_000
     assert admin_page(receiver, "/readyz").startswith("200")
     assert not metric(receiver, "brew_consumer_stuck_keys")
+
+
+def test_key_passes_the_backlog_that_a_redrive_leaves(app: Application) -> None:
+    rejects = Event()
+    rejects.set()
+
+    def answer(request: Request) -> int:
+        if request.body.startswith(b"a"):
+            sleep(0.05)
+        return 422 if rejects.is_set() else app.apply(request)
+
+    app.serve(answer)
+    app.send(*(f"a{number}" for number in range(1501)))
+    receiver = app.start_receiver(waiting__max_rows="2000")
+    until("the parked event and its successors", lambda: app.waiting() == 1501 and app.waiting("is_parked"))
+
+    rejects.clear()
+    app.run("brewctl inbox redrive --all")
+    app.await_applied(1)
+    receiver.stop()
+    receiver.start()
+    app.await_applied(len(app.applied()) + 20)
+
+    app.send("b1")
+    until("the other key", lambda: "b1" in app.applied())
+    assert app.waiting() > 500
 
 
 def test_backlog_that_no_receiver_serves_grows_old(app: Application) -> None:

@@ -10,7 +10,7 @@ use messaging::internal::TopicPartition;
 use tokio_postgres::Error;
 
 use super::Save;
-use crate::{event::Partition, rules::WINDOW, settings::Limits};
+use crate::{event::Partition, settings::Limits};
 
 /// A handler that never calls `inbox_accept` applies each event twice, so it must not run through the topic.
 const MAX_UNPROVED: u64 = 100;
@@ -56,14 +56,7 @@ impl Amount {
         self.backlog += if may_be_backlog { amount } else { 0 };
     }
 
-    /// A backlog gets half of the limit, so that the events of failing keys still fit. Two more windows can be stored
-    /// before reading pauses: the one that passes the threshold, and the one that is read meanwhile.
-    fn has_full_backlog(&self, limit: u64, window: usize) -> bool {
-        let threshold = (limit / 2).saturating_sub(2 * window as u64);
-        self.backlog >= threshold.max(limit.div_ceil(4))
-    }
-
-    fn is_full(&self, limit: u64) -> bool {
+    fn needs_an_operator(&self, limit: u64) -> bool {
         self.total >= limit && self.total.saturating_sub(self.backlog) >= limit.div_ceil(2)
     }
 }
@@ -102,10 +95,10 @@ impl Usage {
         let mut limited = Limited { paused: Vec::new(), full: 0 };
         for partition in &save.partitions {
             let Some(Used { rows, bytes, unproved }) = self.partitions.get(&partition.name) else { continue };
-            let is_full = rows.is_full(max_rows) || bytes.is_full(max_bytes) || *unproved >= MAX_UNPROVED;
-            let has_full_backlog = rows.has_full_backlog(max_rows, WINDOW.events)
-                || bytes.has_full_backlog(max_bytes, WINDOW.bytes);
-            if is_full || has_full_backlog {
+            let is_full = rows.needs_an_operator(max_rows)
+                || bytes.needs_an_operator(max_bytes)
+                || *unproved >= MAX_UNPROVED;
+            if is_full || rows.total >= max_rows || bytes.total >= max_bytes {
                 limited.paused.push(partition.name.clone());
                 limited.full += usize::from(is_full);
             }
