@@ -92,7 +92,7 @@ run_example() (
     sed -n '/^\[profile\.dev/,/^$/p' "$checkout/Cargo.toml" >>Cargo.toml
     new_database "$1"
     cargo run
-    [[ $(psql -qXtA "$DATABASE_URL" -c 'table reminders') == Dune ]]
+    [[ $(psql -qXtA "$DATABASE_URL" -c 'select reminders from loans') == 1 ]]
 )
 
 test_library() {

@@ -10,12 +10,16 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Process, Shop, wait_until
+from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Process, Shop, run, wait_until
 
 # The order of replacement. Halfway through, each of Brew's services has one old and one new replica.
 PROCESSES = [GATEWAY] + [PUBLISHER, INVENTORY, PAYMENTS, ORDERS] * 2
 ORDER_INTERVAL_SECONDS = 0.2
 ORDERS_PER_STEP = 10
+REFUSE_CONFIRMATIONS = """
+    create function refuse() returns trigger language plpgsql as $$ begin raise 'no milk'; end $$;
+    create trigger refuse before update on reservations
+       for each row when (new.status = 'committed') execute function refuse()"""
 
 
 class Rollout:
@@ -95,6 +99,24 @@ class Rollout:
                 old.stop()
             self.require_progress(f"{label}, replaced {old.name}", load)
 
+    def roll_back_beside_waiting_events(self, load: Future[None]) -> None:
+        """The baseline must find the events that waited in the memory of inventory-service."""
+
+        def query(sql: str) -> str:
+            return run("psql", "-qXtA", self.shop.database_url(INVENTORY), "-c", sql)
+
+        query(REFUSE_CONFIRMATIONS)
+        reserved = "select count(*) from reservations where status = 'reserved'"
+        wait_until("reservations behind waiting events", lambda: int(query(reserved)) >= 30)
+
+        replicas = [index for index, process in enumerate(self.processes) if process.name == INVENTORY]
+        for index in replicas:
+            self.processes[index].stop()
+        query("drop function refuse cascade")
+        for index in replicas:
+            self.processes[index] = self.shop.start(self.baseline, INVENTORY)
+        self.require_progress("rollback beside waiting events", load)
+
 
 def main(baseline: Path, current: Path, logs: Path) -> None:
     print(f"Service logs are in {logs}", flush=True)
@@ -106,6 +128,7 @@ def main(baseline: Path, current: Path, logs: Path) -> None:
         try:
             rollout.require_progress("baseline", load)
             rollout.deploy("upgrade", current, load)
+            rollout.roll_back_beside_waiting_events(load)
             rollout.deploy("rollback", baseline, load)
         finally:
             rollout.stop_load.set()

@@ -1,13 +1,21 @@
 //! Writes, relays and consumes one event. Needs `DATABASE_URL` and `KAFKA_BROKERS`.
 
-use brew_outbox::sea_orm::{self, ConnectionTrait, Database, DatabaseTransaction, TransactionTrait, raw_sql};
+use brew_outbox::sea_orm::{ActiveValue::Set, Database, DatabaseTransaction, TransactionTrait, prelude::*};
 use brew_outbox::{Consumer, Event, Failure, KafkaOptions, Message, Relay, consumer::each};
 
 const TOPIC: &str = "library.loans";
 
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Loan {
-    title: String,
+mod loan {
+    use brew_outbox::sea_orm::{self, entity::prelude::*};
+    #[sea_orm::model]
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel, serde::Serialize, serde::Deserialize)]
+    #[sea_orm(table_name = "loans")]
+    pub struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+        pub reminders: i32,
+    }
+    impl ActiveModelBehavior for ActiveModel {}
 }
 
 #[tokio::main]
@@ -17,14 +25,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     brew_outbox::migrate(&url, "library").await?;
     brew_outbox::create_topic(&kafka, TOPIC).await?;
     let db = Database::connect(&url).await?;
-    db.execute_unprepared("create table if not exists loans (title text)").await?;
-    db.execute_unprepared("create table if not exists reminders (title text)").await?;
+    db.execute_unprepared("create table if not exists loans (id serial primary key, reminders int)").await?;
 
     // The business change and its event share one transaction.
-    let loan = Loan { title: "Dune".to_owned() };
     let tx = db.begin().await?;
-    tx.execute_raw(raw_sql!(Postgres, "insert into loans values ({loan.title})")).await?;
-    brew_outbox::append(&tx, Event::json(TOPIC, &loan.title, &loan)?).await?;
+    let loan = loan::ActiveModel { reminders: Set(0), ..Default::default() }.insert(&tx).await?;
+    brew_outbox::append(&tx, Event::json(TOPIC, &loan.id.to_string(), &loan)?).await?;
     tx.commit().await?;
 
     // A service spawns `run` instead of `drain`.
@@ -35,7 +41,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// Takes effect once per event, however often Kafka delivers it.
-async fn remind(tx: &DatabaseTransaction, loan: Message<'_, Loan>) -> Result<(), Failure> {
-    tx.execute_raw(raw_sql!(Postgres, "insert into reminders values ({loan.event.title})")).await?;
+async fn remind(tx: &DatabaseTransaction, loan: Message<'_, loan::Model>) -> Result<(), Failure> {
+    let update = loan::Entity::update_many().filter(loan::Column::Id.eq(loan.event.id));
+    update.col_expr(loan::Column::Reminders, Expr::cust("reminders + 1")).exec(tx).await?;
     Ok(())
 }

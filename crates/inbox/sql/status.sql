@@ -5,6 +5,10 @@ select exists (select from inbox_consumers where consumer = $1) as is_registered
               union select topic from inbox_offsets where consumer = $1 order by 1) as topics,
        array(select format('%s/%s: %s', topic, partition, gap) from inbox_offsets
               where consumer = $1 and gap is not null order by topic, partition) as gaps,
+       -- A running member renews its stamp every five seconds (store_stamps.sql). The rest allows for clock skew.
+       array(select format('%s/%s/%s', topic, partition, next_offset) from inbox_offsets
+              where consumer = $1 and abs(date_part('epoch', now()) + previous_offset / 1e6) < 30
+              order by topic, partition) as held_offsets,
        -- This column is missing before migration 0010.
        (select min(to_jsonb(o) ->> 'pruning_problem') from inbox_offsets o where consumer = $1) as pruning_problem,
        (select count(distinct aggregate_id) from dead_letter_waits d

@@ -9,6 +9,7 @@ pub use crate::{
     offsets::{count_gaps, describe_gap, record_gap},
     pruning_problem::TOPIC_RETENTION_FIX,
     session::{Parameters, Session, Statements},
+    stamps::{Stamp, has_stamps, store_stamps},
     status::{Backlog, ConsumerStatus, OLD_AFTER, backlogs, consumer_status},
     text::{escape_text, stored_text_in},
 };

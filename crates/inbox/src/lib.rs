@@ -27,6 +27,7 @@ mod offsets;
 mod prune;
 mod pruning_problem;
 mod session;
+mod stamps;
 mod status;
 mod text;
 mod waiting;

@@ -21,6 +21,8 @@ pub struct ConsumerStatus {
     pub topics: Vec<String>,
     /// Describes each gap that no operator has accepted.
     pub gaps: Vec<String>,
+    /// The positions at which a Rust consumer retries an event while it reads on, as `topic/partition/offset`.
+    pub held_offsets: Vec<String>,
     /// Why the consumer's last attempt to prune its ids failed, and the fix.
     pub pruning_problem: Option<String>,
     /// The keys that are held by dead letters of a Rust consumer or of a 1.2.0 receiver.
@@ -98,6 +100,7 @@ pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Err
         is_paused: row.try_get("is_paused")?,
         topics: row.try_get("topics")?,
         gaps: row.try_get("gaps")?,
+        held_offsets: row.try_get("held_offsets")?,
         pruning_problem: row.try_get("pruning_problem")?,
         keys_behind_dead_letters: row.try_get("keys_behind_dead_letters")?,
         with_dead_letter: row.try_get("with_dead_letter")?,

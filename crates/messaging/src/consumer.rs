@@ -9,6 +9,7 @@ mod context;
 pub(crate) mod manual;
 mod source;
 pub(crate) mod tracking;
+pub(crate) mod waiting;
 
 use std::{
     convert::Infallible,
@@ -17,7 +18,7 @@ use std::{
     num::NonZeroUsize,
     ops::Add,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -27,13 +28,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{DeadLetters, Error, KafkaOptions, Offsets, Received, admin};
 
-pub use apply::ApplyError;
-use apply::{Applied, BatchIo};
+use apply::{Applied, Batch};
+pub use apply::{ApplyError, BatchError};
 use source::{Collected, Source};
 pub use tracking::{Progress, Step};
+use waiting::{Evidence, Waiting};
 
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The settings of a [`Consumer`].
 #[derive(Debug, Clone, Deserialize)]
@@ -104,6 +108,7 @@ impl HeldBack {
 pub struct Consumer {
     members: Vec<Member>,
     aggregates_wait: bool,
+    batch_max_records: usize,
     mode: ConsumeMode,
 }
 
@@ -137,7 +142,12 @@ impl Consumer {
             Ok(Member { source, writer })
         };
         let members = (0..members).map(member).collect::<Result<_, Error>>()?;
-        Ok(Self { members, aggregates_wait: options.dead_letter_aggregates_wait, mode })
+        Ok(Self {
+            members,
+            aggregates_wait: options.dead_letter_aggregates_wait,
+            batch_max_records: options.batch_max_records,
+            mode,
+        })
     }
 
     /// Sets whether the consumer is tracked. A tracked consumer stores its offsets in its database as well as in Kafka,
@@ -210,23 +220,79 @@ impl Consumer {
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
-        let on_dead_letter = self.aggregates_wait.then_some(&on_dead_letter);
-        let (mode, shutdown) = (self.mode, shutdown.child_token());
+        let apply = |records, steps| apply(records, steps).map_err(BatchError::Apply);
+        self.run_with_waiting(decode, apply, on_dead_letter, &Arc::default(), shutdown).await
+    }
+
+    /// Consumes as [`run_with_steps`](Self::run_with_steps) does, but `apply` can also let an event wait. It must
+    /// report its successes to `evidence`.
+    #[doc(hidden)]
+    pub async fn run_with_waiting<T, E, A, F, G, H>(
+        self,
+        decode: impl Fn(&Received) -> Result<T, E>,
+        apply: A,
+        on_dead_letter: G,
+        evidence: &Arc<Evidence>,
+        shutdown: CancellationToken,
+    ) -> Result<Consumption, Error>
+    where
+        E: Display,
+        A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
+        F: Future<Output = Result<Progress, BatchError>>,
+        G: Fn(Received) -> H,
+        H: Future<Output = Result<(), ApplyError>>,
+    {
+        let Self { members, aggregates_wait, batch_max_records, mode } = self;
+        let on_dead_letter = aggregates_wait.then_some(&on_dead_letter);
+        let shutdown = shutdown.child_token();
+
         let consume = async |Member { source, writer }: &mut Member, stop: &CancellationToken| {
+            let mut waiting = Waiting::new(evidence);
             let mut total = Consumption::default();
-            while let Collected::Records(records) = source.collect(mode, stop).await? {
-                let io = BatchIo { source, writer, shutdown: stop };
-                match apply::batch(&records, &decode, &apply, on_dead_letter, io).await {
-                    Ok(Applied::All { dead_letters }) => {
-                        total = total + Consumption { records: records.len() as u64, dead_letters };
-                        source.store_offsets(&tracking::offsets_past(&records));
-                    }
-                    Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
-                    Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
+            loop {
+                let began = Instant::now();
+                let retry = waiting.begin_retry(batch_max_records, began);
+                let is_retry = retry.is_some();
+                let records = match retry {
+                    Some(records) => records,
+                    None => match source.collect(mode, &waiting, stop).await? {
+                        Collected::Records(records) => records,
+                        Collected::Nothing => {
+                            waiting.note_idle();
+                            continue;
+                        }
+                        Collected::End => break,
+                    },
+                };
+
+                let mut batch = Batch {
+                    records: &records,
+                    source,
+                    writer,
+                    waiting: &mut waiting,
+                    on_dead_letter,
+                    shutdown: stop,
+                    settled: Consumption::default(),
+                };
+                let lost_offsets = match batch.apply(&decode, &apply).await {
+                    Ok(Applied::All) => None,
+                    Ok(Applied::Behind(offsets)) => Some(offsets),
+                    Ok(Applied::Revoked) => Some(Offsets::default()),
                     // Both results mean that `stop` is cancelled: a failed dead-letter write is retried until then, and
                     // returns its error only then. The batch's offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
                     Err(error) => return Err(error),
+                };
+                if let Some(offsets) = lost_offsets {
+                    waiting = Waiting::new(evidence);
+                    source.rewind(&offsets).await?;
+                    continue;
+                }
+
+                total = total + batch.settled;
+                source.store_offsets(&waiting.finish_batch(&records));
+                if is_retry {
+                    waiting.end_retry(began, Instant::now());
                 }
             }
             Ok(total)
@@ -252,7 +318,7 @@ impl Consumer {
                 member.source = source;
             }
         };
-        let results = join_all(self.members.into_iter().map(run)).await;
+        let results = join_all(members.into_iter().map(run)).await;
         results.into_iter().try_fold(Consumption::default(), |sum, result| Ok(sum + result?))
     }
 }
@@ -276,11 +342,11 @@ pub async fn wait_for_topics(
     on_check(None);
 }
 
-/// An endless sequence of retry delays that doubles from 100 ms to 5 s, with jitter.
+/// An endless sequence of retry delays that doubles, with jitter.
 fn backoff() -> impl Iterator<Item = Duration> + Send {
     ExponentialBuilder::default()
-        .with_min_delay(Duration::from_millis(100))
-        .with_max_delay(Duration::from_secs(5))
+        .with_min_delay(MIN_RETRY_DELAY)
+        .with_max_delay(MAX_RETRY_DELAY)
         .with_jitter()
         .without_max_times()
         .build()

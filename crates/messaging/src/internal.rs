@@ -3,7 +3,12 @@
 pub use rdkafka::error::KafkaError;
 
 pub use crate::{
-    consumer::{manual::ManualMember, tracking::gap_of},
+    consumer::{
+        BatchError,
+        manual::ManualMember,
+        tracking::{Stamps, check_after, gap_of, stamps_of},
+        waiting::Evidence,
+    },
     headers::Exact,
     missing_topics::{TopicGroup, create_missing_topics, forbids_topic_creation},
     processing::{count_retry, report_gaps, report_stuck_keys, start_span, trace_id_of},

@@ -115,6 +115,20 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether Kafka's ACLs have denied a request about a consumer group or the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_denial(&self) -> bool {
+        use RDKafkaErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed};
+        matches!(
+            self,
+            Self::Kafka {
+                source: KafkaError::AdminOp(GroupAuthorizationFailed | ClusterAuthorizationFailed),
+                ..
+            }
+        )
+    }
+
     /// If the librdkafka `event` reports a failed SASL login or TLS handshake, returns an error that says so. Returns
     /// `None` for any other event.
     pub(crate) fn refused_connection(event: &KafkaError) -> Option<Self> {

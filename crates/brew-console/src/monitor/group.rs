@@ -56,7 +56,7 @@ impl Consumer {
             any(|status| !status.gaps.is_empty()).then_some("gap"),
             any(|status| status.is_paused).then_some("paused"),
             any(|status| status.parked > 0).then_some("parked events"),
-            any(|status| status.retrying > 0).then_some("retrying events"),
+            any(|status| status.retrying > 0 || !status.held_offsets.is_empty()).then_some("retrying events"),
             any(|status| status.has_old_event() && status.parked + status.retrying == 0)
                 .then_some("old waiting events"),
             any(|status| status.pruning_problem.is_some()).then_some("unpruned inbox"),
@@ -139,6 +139,7 @@ impl Watched {
 
         let patience = if consumer.members.is_empty() { Duration::ZERO } else { STUCK_AFTER };
         let backlogs = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.backlog));
+        let held_offsets = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.held_offsets));
         for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
             *consumer.lag_by_topic.entry(topic.to_owned()).or_default() += lag;
             let committed = next.get(topic, partition);
@@ -150,7 +151,8 @@ impl Watched {
             }
             // A large backlog pauses its partition. The age of the waiting events shows whether it drains.
             let has_backlog = backlogs.iter().any(|one| one.topic == topic && one.partition == partition);
-            if end <= known.empty_until || has_backlog {
+            let is_held = held_offsets.contains(&&format!("{topic}/{partition}/{committed}"));
+            if end <= known.empty_until || has_backlog || is_held && !consumer.members.is_empty() {
                 known.since = None;
             } else if now - *known.since.get_or_insert(now) > patience && !consumer.is_stopped {
                 let to = Offsets::from_iter([(topic, partition, end)]);

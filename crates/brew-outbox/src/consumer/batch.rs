@@ -1,21 +1,18 @@
 //! The consumer loop. It handles each batch in one transaction, which inserts the event ids into the inbox and applies
 //! the new events.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::Arc, time::Instant};
 
-use events::header;
 use inbox::Arrival;
-use messaging::{ApplyError, HeldBack, Offsets, Processing, Progress, Step};
+use messaging::{ApplyError, HeldBack, Offsets, Processing, Progress, Step, internal::BatchError};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 use telemetry::spans::statements_under;
 
 use super::{
     Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received, catch_up::CatchUp,
+    failure::Cause,
 };
 use crate::CancellationToken;
-
-/// The delays between the attempts of an event that fails alone. The member's other records wait meanwhile.
-const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 
 /// A handler that applies a whole batch of events in one transaction, so it can use one statement for all of them.
 #[expect(async_fn_in_trait, reason = "the loop is generic, so it is Send wherever the handler is")]
@@ -110,15 +107,11 @@ impl Consumer {
         mode: ConsumeMode,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
-        self.run_loop(
-            messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?,
-            handler,
-            shutdown,
-        )
-        .await
+        self.run_loop(handler, mode, false, shutdown).await
     }
 
-    /// Stores offsets and gaps as [`Self::run`] does, for a caller that recovers from a restore in its own way.
+    /// Stores offsets and gaps as [`Self::run`] does, for a caller that recovers from a restore in its own way. If the
+    /// consumer isolates failures, invalid data waits too, because a dead letter would let an order time out.
     #[doc(hidden)]
     pub async fn consume_without_rewinds<H: BatchHandler>(
         self,
@@ -126,7 +119,9 @@ impl Consumer {
         mode: ConsumeMode,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
-        Self { rewinds: false, ..self }.consume_tracked(handler, mode, shutdown).await
+        Self { rewinds: false, invalid_data_waits: true, ..self }
+            .consume_tracked(handler, mode, shutdown)
+            .await
     }
 
     /// Consumes as [`Self::consume`] does. If the table `inbox_offsets` exists, this also stores the Kafka offsets
@@ -140,26 +135,28 @@ impl Consumer {
         let Some(is_tracked) = shutdown.run_until_cancelled(self.can_track()).await else {
             return Ok(Consumption::default());
         };
-        let is_tracked = is_tracked?;
-        let consumer = messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?;
-        self.run_loop(consumer.tracked(is_tracked), handler, shutdown).await
+        self.run_loop(handler, mode, is_tracked?, shutdown).await
     }
 
     async fn run_loop<H: BatchHandler>(
         &self,
-        consumer: messaging::Consumer,
         handler: &H,
+        mode: ConsumeMode,
+        is_tracked: bool,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
+        let consumer =
+            messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?.tracked(is_tracked);
         let decode = |record: &Received| self.decode(handler, record);
-        let process = |records, steps| self.process(handler, records, steps);
-        let consume =
-            consumer.run_with_steps(decode, process, |record| self.block_aggregate(record), shutdown);
+        let process = |records, steps| self.process(handler, records, steps, mode);
+        let block_aggregate = |record| self.block_aggregate(record);
+        let evidence = self.isolation.as_ref().map(|one| Arc::clone(&one.evidence)).unwrap_or_default();
+        let consume = consumer.run_with_waiting(decode, process, block_aggregate, &evidence, shutdown);
 
         let Some(isolation) = &self.isolation else { return consume.await };
         tokio::select! {
             consumed = consume => consumed,
-            never = isolation.report_outages(self.name) => match never {},
+            never = isolation.report_stuck_keys(self.name) => match never {},
         }
     }
 
@@ -187,48 +184,20 @@ impl Consumer {
         handler: &H,
         records: Vec<Arc<Option<Decoded<H::Event>>>>,
         steps: Vec<Step>,
-    ) -> Result<Progress, ApplyError> {
+        mode: ConsumeMode,
+    ) -> Result<Progress, BatchError> {
         if records.is_empty() {
-            return Ok(database::with_timeout(self.take_steps_alone(&steps)).await.map_err(Failure::from)?);
+            let taken = database::with_timeout(self.take_steps_alone(&steps)).await;
+            return taken.map_err(|error| Failure::from(error).error.into());
         }
 
-        let mut progress = self.apply_or_isolate(handler, &records, &steps).await?;
+        let mut progress = self.apply_or_isolate(handler, &records, &steps, mode).await?;
         if self.options.dead_letter_aggregates_wait
             && let Progress::Applied(held) = &mut progress
         {
-            CatchUp::new(self, handler, steps).run(&records, held).await;
+            CatchUp::new(self, handler, &steps).run(&records, held).await;
         }
         Ok(progress)
-    }
-
-    /// The caller splits the batch after an [`ApplyError::Data`], and dead-letters a single record.
-    async fn apply_or_isolate<H: BatchHandler>(
-        &self,
-        handler: &H,
-        records: &[Arc<Option<Decoded<H::Event>>>],
-        steps: &[Step],
-    ) -> Result<Progress, ApplyError> {
-        let mut delays = QUICK_DELAYS.into_iter();
-        loop {
-            let failure = match self.apply(handler, records, steps).await {
-                Err(failure) if failure.is_event_error => failure,
-                result => return Ok(result?),
-            };
-            let (Some(isolation), ApplyError::Unavailable(reason)) = (&self.isolation, &failure.error) else {
-                return Err(failure.error);
-            };
-            log_event_error(records, reason);
-
-            let [record] = records else { return Err(ApplyError::Data(reason.clone())) };
-            let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else {
-                return Err(failure.error);
-            };
-
-            match delays.next().filter(|_| !isolation.failures().has_bad_key(envelope, first_place)) {
-                Some(delay) => tokio::time::sleep(delay).await,
-                None => return Err(isolation.judge(envelope, first_place, reason)),
-            }
-        }
     }
 
     /// Applies `records` and takes `steps` in one transaction.
@@ -238,6 +207,7 @@ impl Consumer {
         records: &[Arc<Option<Decoded<H::Event>>>],
         steps: &[Step],
     ) -> Result<Progress, Failure> {
+        let began = Instant::now();
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
         // Each attempt at the batch overwrites the envelopes' trace context with its own spans. Work on copies, so that
         // a retry starts from the original trace context.
@@ -247,7 +217,7 @@ impl Consumer {
 
         let mut output = None;
         let mut behind = None;
-        let mut is_event_error = false;
+        let mut cause = Cause::Other;
         let attempts = async {
             let transacted = match self.transact(handler, &wanted, &envelopes, steps, false).await {
                 Err(Failure { error: ApplyError::Conflict(_), .. }) => {
@@ -265,7 +235,7 @@ impl Consumer {
                     Err(Failure::retry("the database is behind the consumer"))
                 }
                 Err(failure) => {
-                    is_event_error = failure.is_event_error;
+                    cause = failure.cause;
                     Err(failure)
                 }
             }
@@ -274,12 +244,11 @@ impl Consumer {
         if let Some(offsets) = behind {
             return Ok(Progress::Behind(offsets));
         }
-        let accepted = accepted.map_err(|error| Failure { error, is_event_error })?;
+        let accepted = accepted.map_err(|error| Failure { error, cause })?;
 
         if let Some(isolation) = &self.isolation {
-            let mut failures = isolation.failures();
             let new = wanted.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
-            new.for_each(|(one, _)| failures.record_success(&one.envelope, &one.first_place));
+            isolation.record_successes(&Vec::from_iter(new.map(|(one, _)| *one)), began);
         }
 
         let outcomes = wanted.iter().zip(&accepted).map(|(one, accepted)| Outcome {
@@ -349,17 +318,4 @@ impl Consumer {
         .await;
         noted.map_err(|error| Failure::from(error).error)
     }
-}
-
-/// The consumer loop logs only what it retries or dead-letters, so an error that passes would go unnoticed.
-fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &str) {
-    let mut events = records.iter().flat_map(Arc::as_ref);
-    let trace_id = events.find_map(|one| one.envelope.trace.get(header::TRACEPARENT)?.split('-').nth(1));
-
-    tracing::warn!(
-        error,
-        trace_id,
-        records = records.len(),
-        "failed to apply the batch; isolating the event"
-    );
 }

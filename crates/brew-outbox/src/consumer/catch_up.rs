@@ -12,7 +12,7 @@ use std::{
 };
 
 use inbox::internal::held_offsets;
-use messaging::{HeldBack, Offsets, Progress, RangeReader, Received, Step};
+use messaging::{HeldBack, Offsets, Progress, RangeReader, Received, Step, internal::check_after};
 use tokio::time::{Instant, timeout_at};
 
 use super::{BatchHandler, Consumer, Failure, Place, batch::Decoded};
@@ -33,14 +33,11 @@ pub(super) struct CatchUp<'a, H> {
 }
 
 impl<'a, H: BatchHandler> CatchUp<'a, H> {
-    pub(super) fn new(consumer: &'a Consumer, handler: &'a H, mut steps: Vec<Step>) -> Self {
-        for step in &mut steps {
-            step.from = step.to;
-        }
+    pub(super) fn new(consumer: &'a Consumer, handler: &'a H, steps: &[Step]) -> Self {
         Self {
             consumer,
             handler,
-            checks: steps,
+            checks: steps.iter().map(check_after).collect(),
             deadline: Instant::now() + TIME_LIMIT,
             freed: BTreeSet::new(),
         }

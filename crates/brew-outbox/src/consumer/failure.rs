@@ -13,8 +13,17 @@ use sea_orm::DbErr;
 #[error("{error}")]
 pub struct Failure {
     pub(super) error: ApplyError,
-    /// Whether this is one of the handler's errors that [`super::Consumer::isolate_failures`] lists.
-    pub(super) is_event_error: bool,
+    pub(super) cause: Cause,
+}
+
+/// Decides whether a consumer that isolates failures lets the event wait.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Cause {
+    /// One of the handler's errors that [`super::Consumer::isolate_failures`] lists.
+    ListedError,
+    /// Postgres has refused the handler's data, with SQLSTATE class 22 or 23.
+    InvalidData,
+    Other,
 }
 
 impl Failure {
@@ -31,13 +40,13 @@ impl Failure {
 
     /// Converts the error of a statement that the consumer runs for itself. No handler's event is to blame for it.
     pub(super) fn of_own_statement(error: DbErr) -> Self {
-        Self { is_event_error: false, ..error.into() }
+        Self { cause: Cause::Other, ..error.into() }
     }
 }
 
 impl From<ApplyError> for Failure {
     fn from(error: ApplyError) -> Self {
-        Self { error, is_event_error: false }
+        Self { error, cause: Cause::Other }
     }
 }
 
@@ -48,10 +57,11 @@ impl From<DbErr> for Failure {
         }
         match database::failure(&error) {
             database::Failure::Conflict => ApplyError::Conflict(error.to_string()).into(),
-            database::Failure::Unavailable => {
-                Self { is_event_error: is_event_error(&error), ..Self::retry(error) }
+            database::Failure::Unavailable if is_event_error(&error) => {
+                Self { cause: Cause::ListedError, ..Self::retry(error) }
             }
-            database::Failure::Data => Self::dead_letter(error),
+            database::Failure::Unavailable => Self::retry(error),
+            database::Failure::Data => Self { cause: Cause::InvalidData, ..Self::dead_letter(error) },
         }
     }
 }

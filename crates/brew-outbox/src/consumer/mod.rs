@@ -6,6 +6,7 @@ mod each;
 mod failure;
 mod isolation;
 mod offsets;
+mod streaks;
 
 use std::{
     num::{NonZeroU64, NonZeroUsize},
@@ -37,6 +38,8 @@ pub struct Consumer {
     isolation: Option<Arc<isolation::Isolation>>,
     /// Whether the consumer reads Kafka again when its database has lost offsets.
     rewinds: bool,
+    /// Whether SQLSTATE classes 22 and 23 are isolated too, instead of making a dead letter at once.
+    invalid_data_waits: bool,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
     /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Pruning is
@@ -82,6 +85,7 @@ impl Consumer {
             event_id_header: None,
             isolation: None,
             rewinds: true,
+            invalid_data_waits: false,
             options,
             inbox,
         }
@@ -100,14 +104,18 @@ impl Consumer {
         Self { event_id_header: Some(name), ..self }
     }
 
-    /// Keeps one failing event from holding up the other keys. An event becomes a dead letter if its handler or its
-    /// commit fails three times with one of these errors, which are otherwise retried indefinitely:
+    /// Keeps one failing event from holding up the other keys. The event waits in memory with its key's later events,
+    /// if its handler or its commit fails with one of these errors:
     ///
     /// - an exception that PL/pgSQL raises, as in a trigger (SQLSTATE class P0)
     /// - SeaORM's errors for a missing row, such as `RecordNotUpdated`, or for a failed conversion
     ///
-    /// If five keys of one event type fail in a row, the consumer assumes an outage. It then retries, and makes at most
-    /// one dead letter a minute.
+    /// It becomes a dead letter if it still fails after 30 seconds, and another event of its type has succeeded
+    /// meanwhile. Without such a success, the consumer assumes an outage. It then makes at most one dead letter a
+    /// minute, from the fifth minute on.
+    ///
+    /// [`Self::drain`] does not wait. It makes the dead letter after three attempts, and assumes an outage if five keys
+    /// of one event type fail in a row.
     ///
     /// The later events of a dead letter's key are held until it is applied or discarded. To apply them instead, set
     /// `options.dead_letter_aggregates_wait` to false after this call.

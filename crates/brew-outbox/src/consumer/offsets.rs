@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use inbox::internal::{count_gaps, record_gap};
+use inbox::internal::{Stamp, count_gaps, has_stamps, record_gap, store_stamps};
 use messaging::{
     Offsets, Progress, Step,
-    internal::{gap_of, report_gaps},
+    internal::{Stamps, gap_of, report_gaps, stamps_of},
 };
 use sea_orm::{DatabaseTransaction, DbErr};
 
@@ -45,20 +45,26 @@ impl Consumer {
         }
     }
 
-    /// Stores each partition's new offset from `steps`. If the database has lower offsets than `steps` expects, this
-    /// returns those lower offsets, and the caller must roll back `tx`.
+    /// Stores each partition's new offset from `steps`. If the database has lost transactions, this returns the offsets
+    /// from which to read again, and the caller must roll back `tx`.
     pub(super) async fn take_steps(
         &self,
         tx: &DatabaseTransaction,
         steps: &[Step],
     ) -> Result<Option<Offsets>, DbErr> {
+        let group = &self.options.group;
+        // A consumer without rewinds returns to its held offsets too, because its caller may leave records to it there.
+        if !has_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.expected)).await? {
+            let held = steps.iter().filter(|step| stamps_of(step).expected.is_some());
+            return Ok(Some(held.map(|step| (step.topic.as_str(), step.partition, step.from)).collect()));
+        }
+
         for step in steps {
             let Some(gap) = gap_of(step) else { continue };
             let first = Place { topic: step.topic.clone(), partition: step.partition, offset: gap.start };
-            record_gap(tx, self.name, &self.options.group, &first, gap.end).await?;
+            record_gap(tx, self.name, group, &first, gap.end).await?;
         }
 
-        let group = &self.options.group;
         let advances = |start: fn(&Step) -> i64| {
             let place = |step: &Step| Place {
                 topic: step.topic.clone(),
@@ -68,13 +74,17 @@ impl Consumer {
             steps.iter().map(|step| (place(step), step.to)).collect()
         };
         let behind = inbox::advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
-        if !behind.is_empty() && !self.rewinds {
+        if !behind.is_empty() {
+            if self.rewinds {
+                let offsets =
+                    behind.iter().map(|place| (place.topic.as_str(), place.partition, place.offset));
+                return Ok(Some(offsets.collect()));
+            }
             inbox::advance_offsets(tx, self.name, group, advances(|_| 0)).await?;
-            return Ok(None);
         }
 
-        let offsets = behind.iter().map(|place| (place.topic.as_str(), place.partition, place.offset));
-        Ok((!behind.is_empty()).then(|| offsets.collect()))
+        store_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.new)).await?;
+        Ok(None)
     }
 
     pub(super) async fn take_steps_alone(&self, steps: &[Step]) -> Result<Progress, DbErr> {
@@ -89,4 +99,11 @@ impl Consumer {
             }
         }
     }
+}
+
+fn select_stamps(steps: &[Step], select: fn(Stamps) -> Option<i64>) -> Vec<Stamp<'_>> {
+    let stamps = steps.iter().filter_map(|step| {
+        Some(Stamp { topic: &step.topic, partition: step.partition, value: select(stamps_of(step))? })
+    });
+    stamps.collect()
 }

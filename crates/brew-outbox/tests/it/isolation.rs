@@ -1,4 +1,4 @@
-//! A consumer that isolates failures dead-letters an event that fails alone, and keeps retrying everything else.
+//! A draining consumer that isolates failures dead-letters an event that fails alone, and retries everything else.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -7,6 +7,7 @@ mod grants;
 mod isolation;
 mod restore;
 mod timers;
+mod waiting;
 
 use std::{
     collections::BTreeSet,

@@ -3,7 +3,7 @@
 use std::{num::NonZeroUsize, time::Duration};
 
 use brew_outbox::{
-    CancellationToken, Consumer, Failure, Message, Relay,
+    CancellationToken, Consumer, Failure, KafkaOptions, Message, Relay,
     consumer::{Batch, BatchHandler, Envelope, Outcome, Received, each},
 };
 use sea_orm::{ConnectionTrait, DatabaseTransaction};
@@ -12,45 +12,66 @@ use testkit::{TestDatabase, until};
 /// The consumer's whole state is in these tables.
 const TABLES: [&str; 3] = ["seen", "processed_outbox_ids", "inbox_offsets"];
 
-async fn record(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(), Failure> {
+pub(crate) async fn record(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(), Failure> {
     tx.execute_unprepared(&format!("insert into seen (number) values ({})", message.event)).await?;
     Ok(())
 }
 
 /// A producer's database and a consumer's database, with a topic between them.
-struct Fixture {
-    producer: TestDatabase,
-    database: TestDatabase,
-    topic: String,
-    consumer: Consumer,
+pub(crate) struct Fixture {
+    pub(crate) producer: TestDatabase,
+    pub(crate) database: TestDatabase,
+    pub(crate) topic: String,
+    pub(crate) consumer: Consumer,
 }
 
 impl Fixture {
-    async fn new() -> Self {
-        let (producer, kafka) = (testkit::database(outbox::migrations("source")).await, testkit::kafka());
-        let (database, topic) =
-            (testkit::database(inbox::migrations()).await, testkit::topic(&kafka, None).await);
+    pub(crate) async fn new() -> Self {
+        Self::with_partitions(testkit::kafka().partitions).await
+    }
+
+    pub(crate) async fn with_partitions(partitions: usize) -> Self {
+        let producer = testkit::database(outbox::migrations("source")).await;
+        let database = testkit::database(inbox::migrations()).await;
+        let kafka = KafkaOptions { partitions, ..testkit::kafka() };
+        let topic = testkit::topic(&kafka, None).await;
+
         database.execute("create table seen (number integer, position bigserial)").await;
         let mut consumer = Consumer::new("restored", &database.application_pool().await, &kafka, &[&topic]);
         consumer.options.group.clone_from(&topic);
         Self { producer, database, topic, consumer }
     }
 
-    /// Returns the statement that appends the numbers from `first` to `last`, spread over ten aggregates.
-    fn append_sql(&self, first: i64, last: i64) -> String {
+    /// Returns the statement that appends the numbers from `first` to `last`, spread over ten aggregates. Each
+    /// aggregate has its own event type.
+    pub(crate) fn append_sql(&self, first: i64, last: i64) -> String {
         let topic = &self.topic;
         format!(
-            "select outbox_append((n % 10)::text, '{topic}', to_jsonb(n)) from generate_series({first}, {last}) n"
+            "select outbox_append((n % 10)::text, '{topic}', to_jsonb(n), 'type-' || n % 10)
+               from generate_series({first}, {last}) n"
         )
     }
 
-    async fn publish(&self, sql: &str) {
+    pub(crate) async fn publish(&self, sql: &str) {
         self.producer.execute(sql).await;
         Relay::new(&self.producer.url, &testkit::kafka()).drain().await.unwrap();
     }
 
+    /// Appends 125 events a second, and returns their number.
+    pub(crate) async fn write_until(&self, stop: &CancellationToken) -> i64 {
+        let writer = self.producer.client().await;
+        let mut pace = tokio::time::interval(Duration::from_millis(40));
+
+        let mut written = 0;
+        while stop.run_until_cancelled(pace.tick()).await.is_some() {
+            writer.batch_execute(&self.append_sql(written + 1, written + 5)).await.unwrap();
+            written += 5;
+        }
+        written
+    }
+
     /// Copies all of the consumer's tables to backup tables, using a single snapshot.
-    async fn back_up(&self) {
+    pub(crate) async fn back_up(&self) {
         let copies = TABLES.map(|table| {
             format!("drop table if exists {table}_backup; select * into {table}_backup from {table};")
         });
@@ -60,7 +81,7 @@ impl Fixture {
     }
 
     /// Replaces the tables' content in one transaction, as `pg_restore --single-transaction` does.
-    async fn restore(&self) {
+    pub(crate) async fn restore(&self) {
         let copies = TABLES.map(|table| format!("insert into {table} table {table}_backup;")).concat();
         let restore = format!("truncate inbox_offsets, processed_outbox_ids, seen; {copies}");
         self.database.execute(&restore).await;
@@ -73,7 +94,7 @@ impl Fixture {
         group.commit(ends, String::new()).await.unwrap();
     }
 
-    async fn assert_applied_once_in_order(&self, count: i64) {
+    pub(crate) async fn assert_applied_once_in_order(&self, count: i64) {
         let number = async |sql| self.database.number(sql).await;
         assert_eq!(number("select count(*) from seen").await, count);
         assert_eq!(number("select count(distinct number) from seen").await, count);
@@ -98,16 +119,6 @@ async fn running_consumers_reapply_the_events_that_a_database_restore_lost() {
     let until_applied =
         async |count| until("more events", async || (applied().await >= count).then_some(())).await;
 
-    let write = async {
-        let (writer, mut pace) =
-            (fixture.producer.client().await, tokio::time::interval(Duration::from_millis(40)));
-        let mut written = 0;
-        while stop_writing.run_until_cancelled(pace.tick()).await.is_some() {
-            writer.batch_execute(&fixture.append_sql(written + 1, written + 5)).await.unwrap();
-            written += 5;
-        }
-        written
-    };
     let restore_twice = async {
         for _ in 0..2 {
             until_applied(applied().await + 100).await;
@@ -117,7 +128,7 @@ async fn running_consumers_reapply_the_events_that_a_database_restore_lost() {
         }
         stop_writing.cancel();
     };
-    let (written, ()) = tokio::join!(write, restore_twice);
+    let (written, ()) = tokio::join!(fixture.write_until(&stop_writing), restore_twice);
     until_applied(written).await;
     // An idle consumer notices a restore too.
     fixture.restore().await;

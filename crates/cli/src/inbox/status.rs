@@ -112,6 +112,9 @@ fn show(Report { consumer, status, events }: &Report) {
             &format!("{keys_behind_dead_letters} behind dead letters; see `brewctl dlq list`"),
         );
     }
+    for place in &status.held_offsets {
+        field("retrying", &format!("{place}; see the consumer's log"));
+    }
     if !status.is_registered {
         field("dead letters", &format!("see `brewctl dlq list --of {consumer}`"));
     }

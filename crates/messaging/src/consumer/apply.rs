@@ -1,6 +1,11 @@
 //! Applies one batch. Retries it after a transient error, and splits it to find a record that fails.
 
-use std::{fmt::Display, future::Future, sync::Arc, time::Duration};
+use std::{
+    fmt::Display,
+    future::Future,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tokio_util::sync::CancellationToken;
 
@@ -10,7 +15,11 @@ use crate::{
     verbatim::Verbatim,
 };
 
-use super::{Progress, Step, backoff, source::Source};
+use super::{
+    Consumption, Progress, Step, backoff,
+    source::Source,
+    waiting::{Verdict, Waiting},
+};
 
 /// Records that have failed this often in a row are split, because one of them may be the cause.
 const SPLIT_AFTER_FAILURES: u32 = 3;
@@ -29,165 +38,245 @@ pub enum ApplyError {
     Data(String),
 }
 
-pub(super) enum Applied {
-    All {
-        dead_letters: u64,
+/// Extends [`ApplyError`], whose variants are released.
+#[derive(Debug, thiserror::Error)]
+pub enum BatchError {
+    /// The error is handled according to its kind.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// The batch's only event has failed, and may heal. It waits while other keys go on.
+    #[error("{reason}")]
+    Event {
+        /// Successes of this type show that the handler works.
+        event_type: String,
+        /// The handler's error.
+        reason: String,
     },
-    /// The batch was abandoned, because the database has lost transactions. The value holds the database's offset for
-    /// each partition in which the database is behind Kafka.
+}
+
+pub(super) enum Applied {
+    /// Each record is settled or waits.
+    All,
+    /// The batch was abandoned, because the database has lost transactions. The value holds the offset from which each
+    /// affected partition must be read again.
     Behind(Offsets),
-    /// The batch was abandoned, because a rebalance has revoked one of its partitions.
+    /// The batch was abandoned, because a rebalance has revoked a partition that it or a waiting record may be from.
     Revoked,
     /// Shutdown interrupted the batch. Its offsets are not committed.
     Stopped,
 }
 
-type Item<'r, T> = (Arc<T>, &'r Verbatim);
-
-/// The Kafka clients and the shutdown token. They are used to wait between retries of a batch, and to write its dead
-/// letters.
-pub(super) struct BatchIo<'a> {
-    pub(super) source: &'a mut Source,
-    pub(super) writer: &'a mut DeadLetters,
-    pub(super) shutdown: &'a CancellationToken,
+struct Item<'r, T> {
+    event: Arc<T>,
+    record: &'r Verbatim,
 }
 
-pub(super) async fn batch<T, E, A, F, G, H>(
-    records: &[Verbatim],
-    decode: &impl Fn(&Received) -> Result<T, E>,
-    apply: &A,
-    on_dead_letter: Option<&G>,
-    mut io: BatchIo<'_>,
-) -> Result<Applied, Error>
+/// A batch, and the member that applies it.
+pub(super) struct Batch<'a, G> {
+    pub(super) records: &'a [Verbatim],
+    pub(super) source: &'a mut Source,
+    pub(super) writer: &'a mut DeadLetters,
+    pub(super) waiting: &'a mut Waiting,
+    pub(super) on_dead_letter: Option<&'a G>,
+    pub(super) shutdown: &'a CancellationToken,
+    /// The records that are settled so far.
+    pub(super) settled: Consumption,
+}
+
+impl<G, H> Batch<'_, G>
 where
-    E: Display,
-    A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
-    F: Future<Output = Result<Progress, ApplyError>>,
     G: Fn(Received) -> H,
     H: Future<Output = Result<(), ApplyError>>,
 {
-    for delay in backoff() {
-        let prepared = match io.source.fetch_expected_offsets().await {
-            Ok(()) if !records.is_empty() => io.source.commit_rewind().await,
-            fetched => fetched,
-        };
-        let Err(error) = prepared else { break };
-        tracing::warn!(
-            error = telemetry::chain(&error),
-            ?delay,
-            "failed to fetch or rewind the committed offsets; retrying"
-        );
-        if io.source.wait(delay, io.shutdown).await? {
+    pub(super) async fn apply<T, E, A, F>(
+        &mut self,
+        decode: &impl Fn(&Received) -> Result<T, E>,
+        apply: &A,
+    ) -> Result<Applied, Error>
+    where
+        E: Display,
+        A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
+        F: Future<Output = Result<Progress, BatchError>>,
+    {
+        if self.prepare_offsets().await? {
             return Ok(Applied::Stopped);
         }
-    }
-    let mut dead_letters = 0;
-    let mut items: Vec<Item<'_, T>> = Vec::with_capacity(records.len());
-    for record in records {
-        match decode(record) {
-            Ok(decoded) => items.push((Arc::new(decoded), record)),
-            Err(reason) => {
-                dead_letters += 1;
-                if io.dead_letter(record, reason.to_string(), on_dead_letter).await? {
-                    return Ok(Applied::Stopped);
-                }
-            }
-        }
-    }
-    // A stack of the slices of the batch that are still to be applied. A failed slice may be split in two.
-    let mut parts: Vec<&[Item<'_, T>]> = vec![&items];
-    let mut delays = backoff();
-    let mut failures = 0;
-    while let Some(part) = parts.pop() {
-        if part.is_empty() {
-            continue;
-        }
-        // Abandon the batch if one of its partitions was revoked, because that partition's offset in the database can
-        // no longer be checked. The database may have lost earlier records of that partition, and applying this batch
-        // before them would break the order.
-        if io.source.is_tracked && io.source.expected().has_lost_any(records) {
-            return Ok(Applied::Revoked);
-        }
-        let started = tokio::time::Instant::now();
-        let steps = io.source.steps_past(part.iter().map(|(_, record)| *record), records);
-        let events = part.iter().map(|(item, _)| Arc::clone(item)).collect();
-        let Attempt { result, trace_id } = Attempt::run(Box::pin(apply(events, steps.clone()))).await;
-        match result {
-            Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
-            Ok(Progress::Applied(held)) => {
-                io.source.stepped(&steps);
-                delays = backoff();
-                failures = 0;
-                dead_letters += io.write_blocked(part, held).await?;
-            }
-            Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
-                let delay = delays.next().unwrap_or_default();
-                log_retry(part, &error, trace_id, delay);
 
-                // A slice that has timed out may be too large for a slow handler.
-                failures += 1;
-                let must_split = failures >= SPLIT_AFTER_FAILURES || started.elapsed() >= APPLY_TIMEOUT;
-                let (first, rest) = part.split_at(if must_split { part.len() / 2 } else { 0 });
-                parts.extend([rest, first]);
-
-                if io.source.wait(delay, io.shutdown).await? {
-                    return Ok(Applied::Stopped);
-                }
-            }
-            Err(ApplyError::Data(reason)) => match part {
-                [(_, record)] => {
-                    dead_letters += 1;
-                    if io.dead_letter(record, reason, on_dead_letter).await? {
+        let mut items = Vec::with_capacity(self.records.len());
+        for record in self.records {
+            match decode(record).map_err(|reason| reason.to_string()) {
+                Ok(event) => items.push(Item { event: Arc::new(event), record }),
+                Err(reason) => {
+                    if self.dead_letter(record, reason).await? {
                         return Ok(Applied::Stopped);
                     }
                 }
-                _ => {
-                    let (left, right) = part.split_at(part.len() / 2);
-                    parts.push(right);
-                    parts.push(left);
-                }
-            },
+            }
+        }
+
+        match self.apply_items(items, apply).await? {
+            Applied::All => self.finish_offsets(apply).await,
+            abandoned => Ok(abandoned),
         }
     }
-    // Move the database's offsets past any dead letters at the end of the batch. If the batch is empty, check the
-    // database's offsets for all assigned partitions instead.
-    for delay in backoff() {
-        let steps = match records {
-            [] => io.source.checks(),
-            _ => io.source.steps_past(records.iter(), records),
-        };
-        if steps.is_empty() {
-            break;
-        }
-        match apply(Vec::new(), steps.clone()).await {
-            Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
-            Ok(Progress::Applied(_)) => {
-                if records.is_empty() {
-                    io.source.track_checked(&steps).await;
-                } else {
-                    io.source.stepped(&steps);
-                }
+
+    /// Returns true if shutdown interrupted the retries.
+    async fn prepare_offsets(&mut self) -> Result<bool, Error> {
+        for delay in backoff() {
+            let prepared = match self.source.fetch_expected_offsets().await {
+                Ok(()) if !self.records.is_empty() => self.source.commit_rewind().await,
+                fetched => fetched,
+            };
+            let Err(error) = prepared else { return Ok(false) };
+
+            tracing::warn!(
+                error = telemetry::chain(&error),
+                ?delay,
+                "failed to fetch or rewind the committed offsets; retrying"
+            );
+            if self.source.wait(delay, self.shutdown).await? {
                 break;
             }
-            Err(error) => tracing::warn!(%error, ?delay, "failed to check the database's offsets; retrying"),
         }
-        if io.source.wait(delay, io.shutdown).await? {
-            return Ok(Applied::Stopped);
-        }
+        Ok(true)
     }
-    Ok(Applied::All { dead_letters })
-}
 
-fn log_retry<T>(part: &[Item<'_, T>], error: &ApplyError, trace_id: Option<String>, delay: Duration) {
-    let alone = part.first().filter(|_| part.len() == 1).map(|(_, record)| record);
-    let key = alone.and_then(|record| record.aggregate());
-    let place = alone.map(|record| tracing::field::display(record.place()));
+    async fn apply_items<T, A, F>(&mut self, items: Vec<Item<'_, T>>, apply: &A) -> Result<Applied, Error>
+    where
+        A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
+        F: Future<Output = Result<Progress, BatchError>>,
+    {
+        // A stack of the parts of the batch that are still to be applied. A failed part may be split in two.
+        let mut parts = vec![items];
+        let mut delays = backoff();
+        let mut failures = 0;
 
-    let records = part.len();
-    tracing::warn!(%error, key, place, trace_id, records, ?delay, "failed to apply the batch; retrying");
-}
+        while let Some(mut part) = parts.pop() {
+            let began = Instant::now();
+            part.retain(|item| !self.waiting.hold_back(item.record, began));
+            if part.is_empty() {
+                continue;
+            }
+            // A revoked partition's offset in the database can no longer be checked. The database may have lost earlier
+            // records of that partition, and applying this batch before them would break the order.
+            let has_lost_batch = self.source.is_tracked && self.source.expected().has_lost_any(self.records);
+            if has_lost_batch || self.source.may_have_lost(self.waiting) {
+                return Ok(Applied::Revoked);
+            }
 
-impl BatchIo<'_> {
+            let records = Vec::from_iter(part.iter().map(|item| item.record));
+            let steps = self.source.steps_to_apply(&records, self.records, self.waiting);
+            let events = part.iter().map(|item| Arc::clone(&item.event)).collect();
+            let Attempt { result, trace_id } = Attempt::run(Box::pin(apply(events, steps.clone()))).await;
+
+            let is_stopped = match (result, records.as_slice()) {
+                (Ok(Progress::Behind(offsets)), _) => return Ok(Applied::Behind(offsets)),
+                (Ok(Progress::Applied(held)), _) => {
+                    self.source.stepped(&steps);
+                    delays = backoff();
+                    failures = 0;
+                    self.settle(&records, held).await?;
+                    // The rest of the batch may stall, and the shop's restore check must see what was consumed.
+                    self.source.store_steps(&steps);
+                    false
+                }
+                (
+                    Err(BatchError::Apply(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_)))),
+                    _,
+                ) => {
+                    let delay = delays.next().unwrap_or_default();
+                    log_retry(&records, &error, trace_id, delay);
+
+                    // A part that has timed out may be too large for a slow handler.
+                    failures += 1;
+                    let must_split = failures >= SPLIT_AFTER_FAILURES || began.elapsed() >= APPLY_TIMEOUT;
+                    let rest = part.split_off(if must_split { part.len() / 2 } else { 0 });
+                    parts.extend([rest, part]);
+                    self.source.wait(delay, self.shutdown).await?
+                }
+                (Err(BatchError::Apply(ApplyError::Data(reason))), [record]) => {
+                    self.dead_letter(record, reason).await?
+                }
+                (Err(BatchError::Event { event_type, reason }), [record]) => {
+                    match self.waiting.record_failure(record, event_type, Instant::now()) {
+                        Verdict::DeadLetter => self.dead_letter(record, reason).await?,
+                        Verdict::Wait { attempts } => {
+                            log_wait(record, &reason, trace_id, attempts);
+                            false
+                        }
+                    }
+                }
+                (Err(_), _) => {
+                    let rest = part.split_off(part.len() / 2);
+                    parts.extend([rest, part]);
+                    false
+                }
+            };
+            if is_stopped {
+                return Ok(Applied::Stopped);
+            }
+        }
+        Ok(Applied::All)
+    }
+
+    /// Moves the database's offsets past any dead letters at the end of the batch. If the batch is empty, checks the
+    /// database's offsets for all assigned partitions instead.
+    async fn finish_offsets<T, A, F>(&mut self, apply: &A) -> Result<Applied, Error>
+    where
+        A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
+        F: Future<Output = Result<Progress, BatchError>>,
+    {
+        for delay in backoff() {
+            if self.source.may_have_lost(self.waiting) {
+                return Ok(Applied::Revoked);
+            }
+            let mut steps = match self.records {
+                [] => self.source.checks(self.waiting),
+                records => self.source.steps_past(records, self.waiting),
+            };
+            // A dead letter can block its key in a transaction without steps. A new stamp reveals the loss of that too.
+            if !self.records.is_empty() && self.settled.dead_letters == 0 {
+                steps.retain(|step| !step.only_renews_stamp());
+            }
+            if steps.is_empty() {
+                return Ok(Applied::All);
+            }
+
+            match apply(Vec::new(), steps.clone()).await {
+                Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
+                Ok(Progress::Applied(_)) => {
+                    match self.records {
+                        [] => self.source.track_checked(&steps).await,
+                        _ => self.source.stepped(&steps),
+                    }
+                    return Ok(Applied::All);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, ?delay, "failed to check the database's offsets; retrying")
+                }
+            }
+            if self.source.wait(delay, self.shutdown).await? {
+                break;
+            }
+        }
+        Ok(Applied::Stopped)
+    }
+
+    /// Settles the records of a committed transaction. Those in `held` become dead letters, because their aggregate is
+    /// blocked.
+    async fn settle(&mut self, records: &[&Verbatim], held: Vec<HeldBack>) -> Result<(), Error> {
+        let blocked = held.into_iter().filter_map(|held| Some((*records.get(held.position)?, held.reason)));
+        let blocked = Vec::from_iter(blocked);
+        let dead_letters = blocked.len() as u64;
+        if dead_letters > 0 {
+            self.write(blocked).await?;
+        }
+
+        self.waiting.record_commit(records.iter().copied());
+        self.settled = self.settled + Consumption { records: records.len() as u64, dead_letters };
+        Ok(())
+    }
+
     /// Dead-letters `record`, then calls the `on_dead_letter` callback to block the record's aggregate. The callback is
     /// retried until it succeeds, because no later record of the aggregate may be applied before the aggregate is
     /// blocked. Returns true if shutdown interrupted the retries.
@@ -195,18 +284,12 @@ impl BatchIo<'_> {
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
     /// causes only a duplicate dead letter. In the opposite order, a crash could leave the aggregate blocked, and an
     /// operator would have no dead letter to redrive.
-    async fn dead_letter<G, H>(
-        &mut self,
-        record: &Verbatim,
-        reason: String,
-        on_dead_letter: Option<&G>,
-    ) -> Result<bool, Error>
-    where
-        G: Fn(Received) -> H,
-        H: Future<Output = Result<(), ApplyError>>,
-    {
+    async fn dead_letter(&mut self, record: &Verbatim, reason: String) -> Result<bool, Error> {
         self.write(vec![(record, reason)]).await?;
-        let Some(on_dead_letter) = on_dead_letter else { return Ok(false) };
+        self.waiting.record_dead_letter(record);
+        self.settled = self.settled + Consumption { records: 1, dead_letters: 1 };
+
+        let Some(on_dead_letter) = self.on_dead_letter else { return Ok(false) };
         for delay in backoff() {
             let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.received.clone())).await;
             let recorded = recorded.unwrap_or_else(|_| Err(ApplyError::Unavailable("timed out".to_owned())));
@@ -230,17 +313,22 @@ impl BatchIo<'_> {
         }
         Ok(())
     }
+}
 
-    /// Dead-letters the records whose aggregate is blocked, and returns their number.
-    async fn write_blocked<T>(&mut self, part: &[Item<'_, T>], held: Vec<HeldBack>) -> Result<u64, Error> {
-        let blocked: Vec<(&Verbatim, String)> = held
-            .into_iter()
-            .filter_map(|held| part.get(held.position).map(|(_, record)| (*record, held.reason)))
-            .collect();
-        let count = blocked.len() as u64;
-        if count > 0 {
-            self.write(blocked).await?;
-        }
-        Ok(count)
+fn log_retry(part: &[&Verbatim], error: &ApplyError, trace_id: Option<String>, delay: Duration) {
+    let alone = part.first().filter(|_| part.len() == 1);
+    let key = alone.and_then(|record| record.aggregate());
+    let place = alone.map(|record| tracing::field::display(record.place()));
+
+    let records = part.len();
+    tracing::warn!(%error, key, place, trace_id, records, ?delay, "failed to apply the batch; retrying");
+}
+
+/// Logs ever fewer attempts, because thousands of events can wait.
+fn log_wait(record: &Verbatim, error: &str, trace_id: Option<String>, attempts: u32) {
+    if attempts.is_power_of_two() {
+        let key = record.aggregate();
+        let place = record.place();
+        tracing::warn!(error, key, %place, trace_id, attempts, "failed to apply the event; it waits for a retry");
     }
 }

@@ -36,6 +36,8 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 pub(super) struct MemberContext {
     pub(super) group: String,
     pub(super) rebalances: AtomicUsize,
+    /// Set when a partition is revoked, and cleared by the member.
+    pub(super) has_revocation: AtomicBool,
     /// Whether the caller positions the partitions and reports their lag.
     pub(super) is_manual: AtomicBool,
     lasting_error: Mutex<Option<LastingError>>,
@@ -67,6 +69,7 @@ impl MemberContext {
         Self {
             group: group.to_owned(),
             rebalances: AtomicUsize::new(0),
+            has_revocation: AtomicBool::new(false),
             is_manual: AtomicBool::new(false),
             lasting_error: Mutex::default(),
             member,
@@ -161,7 +164,10 @@ impl ConsumerContext for MemberContext {
         }
         match rebalance {
             Rebalance::Assign(partitions) => self.expected().assign(partitions),
-            Rebalance::Revoke(partitions) => self.expected().revoke(partitions),
+            Rebalance::Revoke(partitions) => {
+                self.has_revocation.fetch_or(partitions.count() > 0, Ordering::Relaxed);
+                self.expected().revoke(partitions);
+            }
             Rebalance::Error(_) => {}
         }
         // Resume the partitions before they are revoked. librdkafka remembers a pause even after a revocation. If a

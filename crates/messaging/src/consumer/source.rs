@@ -1,9 +1,9 @@
 //! One member of a consumer group. The member collects records into batches and stores their offsets.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, MutexGuard, OnceLock, atomic::Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use futures::FutureExt;
@@ -15,12 +15,13 @@ use rdkafka::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Offsets, login::Login, native, verbatim::Verbatim};
+use crate::{Error, KafkaOptions, Offsets, login::Login, native, survey::TopicPartition, verbatim::Verbatim};
 
 use super::{
     ConsumeMode, ConsumerOptions, Step, backoff,
     context::{LastingError, MemberContext, Partitions},
     tracking::{ExpectedOffsets, METADATA},
+    waiting::{RETRY_BURST, Waiting},
 };
 
 /// How long a member waits for a record before it checks whether it has reached the end of its partitions.
@@ -55,6 +56,8 @@ const LASTING_ERRORS: [RDKafkaErrorCode; 7] = [
 
 pub(super) enum Collected {
     Records(Vec<Verbatim>),
+    /// A retry is due, and no new record is ready.
+    Nothing,
     End,
 }
 
@@ -74,6 +77,8 @@ pub(super) struct Source {
     is_idle: bool,
     /// The partitions that were rewound, and whose new offsets are not committed yet.
     rewound: Partitions,
+    /// The last stamp that the database has committed, for each partition with a held offset.
+    stamps: BTreeMap<TopicPartition, i64>,
     denied_at: OnceLock<Instant>,
     presumed_denied_until: Option<Instant>,
 }
@@ -130,6 +135,7 @@ impl Source {
             next_offset_check: Instant::now(),
             is_idle: false,
             rewound: Partitions::new(),
+            stamps: BTreeMap::new(),
             denied_at: OnceLock::new(),
             presumed_denied_until: None,
         })
@@ -169,9 +175,20 @@ impl Source {
     pub(super) async fn collect(
         &mut self,
         mode: ConsumeMode,
+        waiting: &Waiting,
         shutdown: &CancellationToken,
     ) -> Result<Collected, Error> {
+        let retry_at = waiting.next_due().map(Instant::from_std);
+        // A full member runs no offset checks either. Its stamps then age, and the console shows it as stopped.
+        if let Some(retry_at) = retry_at.filter(|_| waiting.is_full()) {
+            let delay = retry_at.saturating_duration_since(Instant::now()).max(RETRY_BURST);
+            return Ok(if self.wait(delay, shutdown).await? { Collected::End } else { Collected::Nothing });
+        }
+
         let first = loop {
+            if waiting.is_empty() && self.buffered.is_empty() {
+                self.inner.context().has_revocation.store(false, Relaxed);
+            }
             self.reassign_stalled_partitions();
             if self.is_offset_check_due() {
                 self.next_offset_check = Instant::now() + OFFSET_CHECK_INTERVAL;
@@ -188,12 +205,15 @@ impl Source {
                 biased;
                 () = shutdown.cancelled() => return Ok(Collected::End),
                 record = self.receive() => if let Some(record) = record? { break record },
+                () = tokio::time::sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
+                    return Ok(Collected::Nothing);
+                }
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => {
                     self.recent_batch_size = self.recent_batch_size.and(Some(0.0));
                     self.is_idle = true;
                     if mode == ConsumeMode::UntilIdle && !self.is_offset_check_due() && self.at_end().await? {
                         let unchanged = self.expected().checks();
-                        if self.checks() == unchanged {
+                        if self.checks(waiting) == unchanged {
                             return Ok(Collected::End);
                         }
                         // Pass trailing markers first. Once they expire, the next run would take them for a gap.
@@ -274,6 +294,13 @@ impl Source {
         }
     }
 
+    /// Every record that `steps` pass must be settled.
+    pub(super) fn store_steps(&self, steps: &[Step]) {
+        self.store_offsets(
+            &steps.iter().map(|step| (step.topic.as_str(), step.partition, step.to)).collect(),
+        );
+    }
+
     /// The offsets that this member expects to find stored in the database. They are known only if `is_tracked` is set.
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
         self.inner.context().expected()
@@ -315,49 +342,83 @@ impl Source {
         Ok(())
     }
 
-    /// Returns the steps that advance the database's offsets past `part`, which is a part of `batch`.
-    pub(super) fn steps_past<'r>(
+    /// Whether another member may now own a waiting record, or one that would have to queue behind it.
+    pub(super) fn may_have_lost(&self, waiting: &Waiting) -> bool {
+        !waiting.is_empty() && self.inner.context().has_revocation.load(Relaxed)
+    }
+
+    /// Returns the steps of the transaction that applies `part`, which is a part of `batch`.
+    pub(super) fn steps_to_apply(
         &self,
-        part: impl Iterator<Item = &'r Verbatim>,
+        part: &[&Verbatim],
         batch: &[Verbatim],
+        waiting: &Waiting,
     ) -> Vec<Step> {
-        let mut steps = self.expected().steps_past(part);
+        let mut steps = self.steps_to(&waiting.offsets_past(part.iter().copied()), batch, waiting);
+        steps.iter_mut().for_each(|step| self.stop_at_held_offset(step, part, waiting));
+        steps
+    }
+
+    /// Returns the steps that pass `batch`, once each of its records is settled or waits.
+    pub(super) fn steps_past(&self, batch: &[Verbatim], waiting: &Waiting) -> Vec<Step> {
+        let mut steps = self.steps_to(&waiting.offsets_past(batch), batch, waiting);
+        steps.iter_mut().for_each(|step| self.stop_at_held_offset(step, &[], waiting));
+        steps
+    }
+
+    fn steps_to(&self, next_offsets: &Offsets, batch: &[Verbatim], waiting: &Waiting) -> Vec<Step> {
+        let mut steps = self.expected().steps_to(next_offsets);
         for step in &mut steps {
             if !self.expected().is_reset(&step.topic, step.partition) {
                 let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
-                step.gap = step.find_gap(log_start, batch);
+                step.gap = step.find_gap(log_start, waiting.read_offset(&step.topic, step.partition), batch);
             }
         }
         steps
     }
 
     /// Returns the steps of an offset check. They also pass the transaction markers and gaps that no record follows.
-    /// Call this only when every collected record is settled.
-    pub(super) fn checks(&self) -> Vec<Step> {
+    /// Call this only when every collected record is settled or waits.
+    pub(super) fn checks(&self, waiting: &Waiting) -> Vec<Step> {
         let mut steps = self.expected().checks();
-        if !self.buffered.is_empty() {
-            return steps;
-        }
-
         let positions = self.positions();
         for step in &mut steps {
-            if self.expected().is_untracked(&step.topic, step.partition) {
-                continue;
+            if self.buffered.is_empty() && !self.expected().is_untracked(&step.topic, step.partition) {
+                let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
+                step.to = step.to.max(positions.get(&step.topic, step.partition));
+                // A busy member may still have the deleted records in its prefetch queue.
+                if self.is_idle {
+                    step.to = step.to.max(log_start);
+                }
+                step.gap = step.find_gap(log_start, waiting.read_offset(&step.topic, step.partition), &[]);
             }
-            let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
-            step.to = step.to.max(positions.get(&step.topic, step.partition));
-            // A busy member may still have the deleted records in its prefetch queue.
-            if self.is_idle {
-                step.to = step.to.max(log_start);
-            }
-            step.gap = step.find_gap(log_start, &[]);
+            self.stop_at_held_offset(step, &[], waiting);
         }
         steps
     }
 
+    /// Keeps `step` from passing a record that still waits once the records `applied` are committed.
+    fn stop_at_held_offset(&self, step: &mut Step, applied: &[&Verbatim], waiting: &Waiting) {
+        step.stamps.expected = self.stamps.get(&partition_of(step)).copied();
+        if let Some(held) = waiting.held_offset(&step.topic, step.partition, applied) {
+            step.to = step.to.min(held);
+            step.stamps.new = Some(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as i64);
+        }
+    }
+
     /// Updates the expected offsets after the database has committed the offset changes in `steps`.
-    pub(super) fn stepped(&self, steps: &[Step]) {
+    pub(super) fn stepped(&mut self, steps: &[Step]) {
+        self.stamped(steps);
         steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
+    }
+
+    fn stamped(&mut self, steps: &[Step]) {
+        for step in steps {
+            match step.stamps.new {
+                Some(stamp) => self.stamps.insert(partition_of(step), stamp),
+                None => self.stamps.remove(&partition_of(step)),
+            };
+        }
     }
 
     /// Starts to track the partitions whose committed offsets an offset check has just copied to the database.
@@ -365,15 +426,14 @@ impl Source {
     /// Those offsets lack [`METADATA`], so this commits them again. librdkafka commits only offsets that have changed.
     /// On an idle partition the metadata would stay missing, and the next member would not notice a restore.
     pub(super) async fn track_checked(&mut self, steps: &[Step]) {
+        self.stamped(steps);
         let untracked = steps.iter().filter(|step| self.expected().is_untracked(&step.topic, step.partition));
         let offsets = untracked.map(|step| (step.topic.as_str(), step.partition, step.to)).collect();
         match self.commit(offsets).await {
             Ok(()) => {
                 self.stepped(steps);
-                let advanced = steps.iter().filter(|step| step.from < step.to);
-                self.store_offsets(
-                    &advanced.map(|step| (step.topic.as_str(), step.partition, step.to)).collect(),
-                );
+                // Store the unchanged offsets too. A rewind drops the stored ones, even if their commit has failed.
+                self.store_steps(steps);
             }
             Err(error) => {
                 tracing::warn!(error = telemetry::chain(&error), "the next offset check will commit again")
@@ -418,7 +478,7 @@ impl Source {
     }
 
     /// Rewinds each partition in `offsets` to the given offset. The caller has read these offsets from the database.
-    /// All other partitions resume after their last applied record.
+    /// All other partitions resume at their first record that is not settled.
     pub(super) async fn rewind(&mut self, offsets: &Offsets) -> Result<(), Error> {
         for (topic, partition, offset) in offsets.iter() {
             tracing::warn!(
@@ -444,6 +504,7 @@ impl Source {
             }
         }
         self.buffered.clear();
+        self.stamps.clear();
         self.next_offset_check = Instant::now();
         self.reassign(|_, _| true).map_err(Error::kafka("failed to rewind the partitions"))
     }
@@ -573,6 +634,10 @@ impl Source {
             false
         }))
     }
+}
+
+fn partition_of(step: &Step) -> TopicPartition {
+    TopicPartition { topic: step.topic.clone(), partition: step.partition }
 }
 
 fn at_end(consumer: &StreamConsumer<MemberContext>) -> Result<bool, KafkaError> {

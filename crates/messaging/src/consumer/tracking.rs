@@ -12,6 +12,10 @@
 //!
 //! A **gap** is a range of offsets that Kafka deleted before the consumer read them. The step that passes a gap carries
 //! it, so that one transaction stores both.
+//!
+//! While a record waits, its partition's offset stands still although later records are applied. The offset then cannot
+//! reveal a restore. Each transaction on that partition therefore stores a new **stamp** beside the offset, and checks
+//! that the database has the member's previous one.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -35,17 +39,41 @@ pub struct Step {
     /// The offset to store.
     pub to: i64,
     pub(super) gap: Option<Range<i64>>,
+    pub(super) stamps: Stamps,
+}
+
+/// The stamps of one step. Each is the member's clock, in microseconds since 1970.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Stamps {
+    /// The stamp that the database must have.
+    pub expected: Option<i64>,
+    /// The stamp to store, if a record still waits after the step.
+    pub new: Option<i64>,
 }
 
 impl Step {
-    /// The range from the first to the last offset of this step that is below `log_start` and not among `records`.
-    pub(super) fn find_gap(&self, log_start: i64, records: &[Verbatim]) -> Option<Range<i64>> {
+    fn new(topic: &str, partition: i32, from: i64, to: i64) -> Self {
+        Self { topic: topic.to_owned(), partition, from, to, gap: None, stamps: Stamps::default() }
+    }
+
+    pub(super) fn only_renews_stamp(&self) -> bool {
+        self.from == self.to && self.gap.is_none() && self.stamps.expected.is_some()
+    }
+
+    /// The range from the first to the last offset of this step that is below `log_start` and was not read. The member
+    /// has read `records`, and everything before `read_offset`.
+    pub(super) fn find_gap(
+        &self,
+        log_start: i64,
+        read_offset: Option<i64>,
+        records: &[Verbatim],
+    ) -> Option<Range<i64>> {
         let is_unread = |offset: &i64| {
             !records.iter().any(|one| {
                 one.offset == *offset && one.partition == self.partition && one.topic == self.topic
             })
         };
-        let mut deleted = self.from..self.to.min(log_start);
+        let mut deleted = read_offset.unwrap_or(self.from)..self.to.min(log_start);
         let first = deleted.find(is_unread)?;
         let last = deleted.rfind(is_unread).unwrap_or(first);
         Some(first..last + 1)
@@ -56,6 +84,19 @@ impl Step {
 #[must_use]
 pub fn gap_of(step: &Step) -> Option<Range<i64>> {
     step.gap.clone()
+}
+
+/// The stamps that `step` checks and stores.
+#[must_use]
+pub fn stamps_of(step: &Step) -> Stamps {
+    step.stamps
+}
+
+/// Returns a step that only verifies that the database still has what `step` has stored.
+#[must_use]
+pub fn check_after(step: &Step) -> Step {
+    let stamps = Stamps { expected: step.stamps.new, new: step.stamps.new };
+    Step { stamps, ..Step::new(&step.topic, step.partition, step.to, step.to) }
 }
 
 /// The result of a transaction of a tracked consumer.
@@ -149,11 +190,7 @@ impl ExpectedOffsets {
         }
     }
 
-    /// Returns the steps that advance the database's offsets past `records`. The steps are sorted by partition.
-    pub(super) fn steps_past<'r>(&self, records: impl Iterator<Item = &'r Verbatim>) -> Vec<Step> {
-        self.steps_to(&offsets_past(records))
-    }
-
+    /// Returns the steps that advance the database's offsets to `next_offsets`, sorted by partition.
     pub(super) fn steps_to(&self, next_offsets: &Offsets) -> Vec<Step> {
         let step = |(topic, partition, to): (&str, i32, i64)| {
             let from = match self.0.get(&(topic.to_owned(), partition))? {
@@ -161,7 +198,7 @@ impl ExpectedOffsets {
                 Expected::Any(_) => 0,
                 Expected::AtLeast(offset) => *offset,
             };
-            (from != to).then(|| Step { topic: topic.to_owned(), partition, from, to, gap: None })
+            (from != to).then(|| Step::new(topic, partition, from, to))
         };
         next_offsets.iter().filter_map(step).collect()
     }
@@ -175,7 +212,7 @@ impl ExpectedOffsets {
                 Expected::Any(committed) => (0, committed?),
                 Expected::Unknown => return None,
             };
-            Some(Step { topic: topic.clone(), partition: *partition, from, to, gap: None })
+            Some(Step::new(topic, *partition, from, to))
         };
         self.0.iter().filter_map(check).collect()
     }
