@@ -1,6 +1,6 @@
 //! Classifies database errors as retryable or permanent.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, error::Error, iter::successors};
 
 use sea_orm::{DbErr, RuntimeErr, SqlxError};
 
@@ -36,6 +36,12 @@ pub fn is_event_error(error: &DbErr) -> bool {
         }
         _ => false,
     }
+}
+
+/// Finds the database error among `error` and its sources.
+#[must_use]
+pub fn database_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a DbErr> {
+    successors(Some(error), |error| (*error).source()).find_map(|error| error.downcast_ref())
 }
 
 /// Returns `None` unless Postgres has reported the error.

@@ -3,7 +3,7 @@
 use crate::{ConnectionString, ConnectionStringError, connection_string::syntax::keywords};
 pub use crate::{
     connection_string::schema::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
-    failure::{is_event_error, sqlstate},
+    failure::{database_error, is_event_error, sqlstate},
     traced::TracedStatement,
 };
 

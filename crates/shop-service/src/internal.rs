@@ -2,8 +2,16 @@
 
 use std::path::Path;
 
+use sea_orm::{DbBackend, Statement};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+pub use crate::errors::{apply_error, database_status, failure};
+
+/// Builds a statement that no entity query expresses as briefly, such as one that writes a whole batch.
+pub fn statement(sql: &str, values: impl IntoIterator<Item = sea_orm::Value>) -> Statement {
+    Statement::from_sql_and_values(DbBackend::Postgres, sql, values)
+}
 
 /// All settings of a service. A new one goes here, because a new field in `base` would break users' struct literals.
 pub struct Config<T> {

@@ -4,6 +4,7 @@
 //! and its own tasks, and waits for them to end.
 
 mod consumer;
+mod errors;
 mod grpc;
 #[doc(hidden)]
 pub mod internal;

@@ -4,6 +4,7 @@ use brew_outbox::Failure;
 use events::Sku;
 use messaging::ApplyError;
 use sea_orm::DbErr;
+use shop_service::internal::{apply_error, database_status, failure};
 use tonic::Status;
 
 use crate::domain::NotReserved;
@@ -54,39 +55,16 @@ pub enum Error {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        match error {
-            Error::Database(source) => source.into(),
-            other => ApplyError::from(other).into(),
-        }
+        failure(error)
     }
 }
 
 impl From<Error> for ApplyError {
     fn from(error: Error) -> Self {
-        let text = telemetry::chain(&error);
         match error {
-            Error::Database(source)
-            | Error::Inbox(inbox::Error::Accept(source) | inbox::Error::Waits(source))
-            | Error::Outbox(outbox::Error::Append(source))
-            | Error::Connect(database::Error::Database(source)) => match database::failure(&source) {
-                database::Failure::Conflict => Self::Conflict(text),
-                database::Failure::Unavailable => Self::Unavailable(text),
-                database::Failure::Data => Self::Data(text),
-            },
-            Error::Overtaken => Self::Conflict(text),
-            Error::NotReserved(_) => Self::Data(text),
-            // Report an oversized or invalid outbox event as a data error, because a retry cannot fix it.
-            Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
-            Error::Outbox(_)
-            | Error::Connect(database::Error::NoSchema { .. } | database::Error::Url)
-            | Error::Inbox(_)
-            | Error::Kafka(_)
-            | Error::Runtime(_)
-            | Error::NoSku(_)
-            | Error::KeyReused
-            | Error::Server(_)
-            | Error::Reflection(_)
-            | Error::Listen(_) => Self::Unavailable(text),
+            Error::Overtaken => Self::Conflict(telemetry::chain(&error)),
+            Error::NotReserved(_) => Self::Data(telemetry::chain(&error)),
+            other => apply_error(&other),
         }
     }
 }
@@ -94,17 +72,13 @@ impl From<Error> for ApplyError {
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         match &error {
-            Error::NoSku(_) => return Self::not_found(error.to_string()),
-            Error::KeyReused => return Self::failed_precondition(error.to_string()),
-            _ => tracing::warn!(error = telemetry::chain(&error), "call failed"),
-        }
-        match &error {
-            Error::Database(source) => match database::failure(source) {
-                database::Failure::Conflict => Self::aborted("conflict with a concurrent request; try again"),
-                database::Failure::Unavailable => Self::unavailable("the database is unavailable; try again"),
-                database::Failure::Data => Self::internal("internal error"),
-            },
-            _ => Self::internal("internal error"),
+            Error::NoSku(_) => Self::not_found(error.to_string()),
+            Error::KeyReused => Self::failed_precondition(error.to_string()),
+            Error::Database(source) => database_status(source),
+            _ => {
+                tracing::warn!(error = telemetry::chain(&error), "call failed");
+                Self::internal("internal error")
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 use brew_outbox::Failure;
 use messaging::ApplyError;
 use sea_orm::DbErr;
+use shop_service::internal::{apply_error, database_status, failure};
 use tonic::Status;
 
 use crate::domain::{Invalid, Refused};
@@ -61,6 +62,7 @@ impl From<Error> for Status {
             Error::Invalid(_) => Self::invalid_argument(text),
             Error::KeyReused | Error::Refused(_) => Self::failed_precondition(text),
             Error::NoOrder(_) => Self::not_found(text),
+            Error::Database(source) if recovery::restore::is_fenced(source) => restore_check_pending(),
             Error::Database(source) | Error::Outbox(outbox::Error::Append(source)) => database_status(source),
             Error::Outbox(_)
             | Error::Inbox(_)
@@ -80,61 +82,16 @@ impl From<Error> for Status {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        match error {
-            Error::Database(source) => source.into(),
-            other => ApplyError::from(other).into(),
-        }
+        failure(error)
     }
 }
 
 impl From<Error> for ApplyError {
     fn from(error: Error) -> Self {
-        let text = telemetry::chain(&error);
         match error {
-            Error::Database(source)
-            | Error::Inbox(inbox::Error::Accept(source) | inbox::Error::Waits(source))
-            | Error::Outbox(outbox::Error::Append(source)) => match database::failure(&source) {
-                database::Failure::Conflict => Self::Conflict(text),
-                database::Failure::Unavailable => Self::Unavailable(text),
-                database::Failure::Data => Self::Data(text),
-            },
-            // The event is invalid: it names an unknown order or has the wrong amount.
-            Error::Refused(_) | Error::NoOrder(_) => Self::Data(text),
-            // Report an oversized or invalid outbox event as a data error, because a retry cannot fix it.
-            Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
-            Error::Outbox(_)
-            | Error::Inbox(_)
-            | Error::Invalid(_)
-            | Error::KeyReused
-            | Error::Kafka(_)
-            | Error::Relay(_)
-            | Error::Connect(_)
-            | Error::Runtime(_)
-            | Error::Listen(_)
-            | Error::Server(_)
-            | Error::Reflection(_) => Self::Unavailable(text),
-        }
-    }
-}
-
-/// Converts a database error to a gRPC status that tells the client whether to retry, without exposing details of the
-/// database.
-fn database_status(error: &DbErr) -> Status {
-    if recovery::restore::is_fenced(error) {
-        return restore_check_pending();
-    }
-    match database::failure(error) {
-        database::Failure::Conflict => Status::aborted("conflict with a concurrent request; try again"),
-        database::Failure::Unavailable => {
-            tracing::warn!(%error, "database unavailable");
-            Status::unavailable(
-                "the database is unavailable or busy, and the outcome is unknown; try again with the same \
-                 idempotency key",
-            )
-        }
-        database::Failure::Data => {
-            tracing::error!(%error, "the database rejected data that passed the service's validation");
-            Status::internal("internal error")
+            // The event names an unknown order, or has the wrong amount.
+            Error::Refused(_) | Error::NoOrder(_) => Self::Data(telemetry::chain(&error)),
+            other => apply_error(&other),
         }
     }
 }

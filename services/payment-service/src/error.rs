@@ -4,6 +4,7 @@ use brew_outbox::Failure;
 use events::OrderId;
 use messaging::ApplyError;
 use sea_orm::DbErr;
+use shop_service::internal::{apply_error, failure};
 use tonic::Status;
 
 use crate::domain::Impossible;
@@ -51,37 +52,15 @@ pub enum Error {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        match error {
-            Error::Database(source) => source.into(),
-            other => ApplyError::from(other).into(),
-        }
+        failure(error)
     }
 }
 
 impl From<Error> for ApplyError {
     fn from(error: Error) -> Self {
-        let text = telemetry::chain(&error);
         match error {
-            Error::Database(source)
-            | Error::Inbox(inbox::Error::Accept(source) | inbox::Error::Waits(source))
-            | Error::Outbox(outbox::Error::Append(source)) => match database::failure(&source) {
-                database::Failure::Conflict => Self::Conflict(text),
-                database::Failure::Unavailable => Self::Unavailable(text),
-                database::Failure::Data => Self::Data(text),
-            },
-            Error::Impossible(_) => Self::Data(text),
-            // Report an oversized or invalid outbox event as a data error, because a retry cannot fix it.
-            Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
-            Error::Outbox(_)
-            | Error::Inbox(_)
-            | Error::NoPayment(_)
-            | Error::Connect(_)
-            | Error::Gateway(_)
-            | Error::Kafka(_)
-            | Error::Runtime(_)
-            | Error::Server(_)
-            | Error::Reflection(_)
-            | Error::Listen(_) => Self::Unavailable(text),
+            Error::Impossible(_) => Self::Data(telemetry::chain(&error)),
+            other => apply_error(&other),
         }
     }
 }

@@ -28,14 +28,18 @@ pub(crate) async fn restock_as(
     let Some(available) = store::stock::lock(&tx, &[sku.clone()].into()).await?.get(sku).copied() else {
         return Err(Error::NoSku(sku.clone()));
     };
-    if !store::restocks::insert(&tx, key, sku, quantity).await? {
-        let same = store::restocks::find(&tx, key).await? == Some((sku.clone(), quantity));
-        return if same { Ok(available) } else { Err(Error::KeyReused) };
+
+    let restock = store::restocks::Model { idempotency_key: key.to_owned(), sku: sku.0.clone(), quantity };
+    if !store::restocks::insert(&tx, restock.clone()).await? {
+        let is_repeat = store::restocks::find(&tx, key).await? == Some(restock);
+        return if is_repeat { Ok(available) } else { Err(Error::KeyReused) };
     }
-    store::stock::add(&tx, sku, quantity).await?;
+
+    let available = available.saturating_add(quantity.into());
+    store::stock::set_one(&tx, sku, available).await?;
     if let Some(operator) = operator {
         database::audit::record(&tx, operator, "restock", &format!("{quantity} x {}", sku.0)).await?;
     }
     tx.commit().await?;
-    Ok(available + i64::from(quantity))
+    Ok(available)
 }

@@ -1,11 +1,11 @@
 //! Table `stock_corrections`. While reservations are rebuilt from Kafka after a database restore, this table
 //! accumulates the resulting stock changes per SKU.
 
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
-
-use super::statement;
-use crate::domain::Levels;
 use events::Sku;
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use shop_service::internal::statement;
+
+use crate::domain::Levels;
 
 /// Adds each SKU's amount in `changes` to that SKU's running total in `stock_corrections`.
 pub(crate) async fn add(tx: &DatabaseTransaction, changes: Levels) -> Result<(), DbErr> {

@@ -6,7 +6,6 @@ pub(crate) mod restocks;
 pub(crate) mod stock;
 
 use database::Migration;
-use sea_orm::{DbBackend, Statement, Value};
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -36,8 +35,4 @@ pub fn migrations() -> Vec<Migration> {
     ));
     all.extend(database::audit::migrations());
     all
-}
-
-fn statement(sql: &str, values: impl IntoIterator<Item = Value>) -> Statement {
-    Statement::from_sql_and_values(DbBackend::Postgres, sql, values)
 }

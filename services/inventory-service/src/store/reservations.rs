@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use database::internal::TracedStatement;
 use events::{OrderId, ReservedLine, Sku};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, SqlErr, Value};
+use shop_service::internal::statement;
 
 use crate::domain::{Reservation, Reservations, Status};
-
-use super::statement;
 
 const LOCK: &str = "
 select order_id, status, version from reservations where order_id = any ($1::text[]) order by order_id for update";

@@ -4,15 +4,23 @@ use std::collections::BTreeSet;
 
 use database::internal::TracedStatement;
 use events::Sku;
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use sea_orm::{ActiveValue, DatabaseTransaction, QueryOrder, QuerySelect, entity::prelude::*};
+use shop_service::internal::statement;
 
 use crate::domain::Levels;
 
-use super::statement;
+#[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
+#[sea_orm(table_name = "stock")]
+pub struct Model {
+    #[sea_orm(primary_key, auto_increment = false)]
+    pub sku: String,
+    pub available: i64,
+}
 
-const LOCK: &str = "select sku, available from stock where sku = any ($1::text[]) order by sku for update";
+#[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+pub enum Relation {}
 
-const READ: &str = "select sku, available from stock where sku = any ($1::text[])";
+impl ActiveModelBehavior for ActiveModel {}
 
 const SET: &str = "
 update stock
@@ -20,43 +28,37 @@ update stock
   from unnest($1::text[], $2::bigint[]) as level(sku, available)
  where stock.sku = level.sku";
 
-const LIST: &str = "select sku, available from stock order by sku";
-
-const FIND: &str = "select available from stock where sku = $1";
-
-const ADD: &str = "update stock set available = available + $2 where sku = $1";
-
 /// Returns the available quantity of every SKU.
 pub(crate) async fn list(db: &impl ConnectionTrait) -> Result<Levels, DbErr> {
-    let rows = db.query_all_raw(statement(LIST, [])).await?;
-    rows.iter().map(|row| Ok((Sku(row.try_get("", "sku")?), row.try_get("", "available")?))).collect()
+    Entity::find().all(db).await.map(levels)
 }
 
 /// Returns the available quantity of `sku`, or `None` if it is not stocked.
 pub(crate) async fn find(db: &impl ConnectionTrait, sku: &Sku) -> Result<Option<i64>, DbErr> {
-    let row = db.query_one_raw(statement(FIND, [sku.0.clone().into()])).await?;
-    row.map(|row| row.try_get_by_index(0)).transpose()
-}
-
-/// Increases the available quantity of `sku`.
-pub(crate) async fn add(tx: &DatabaseTransaction, sku: &Sku, quantity: i32) -> Result<(), DbErr> {
-    tx.execute_raw(statement(ADD, [sku.0.clone().into(), i64::from(quantity).into()])).await.map(drop)
+    Ok(Entity::find_by_id(&sku.0).one(db).await?.map(|stock| stock.available))
 }
 
 /// Reads the levels of `skus` without locking them, so a concurrent transaction can still change them.
 pub(crate) async fn read(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
-    levels(tx, READ, skus).await
+    select(skus).all(tx).traced("SELECT", "stock").await.map(levels)
 }
 
 /// Locks the rows of `skus` in SKU order, and returns their levels.
 pub(crate) async fn lock(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
-    levels(tx, LOCK, skus).await
+    select(skus)
+        .order_by_asc(Column::Sku)
+        .lock_exclusive()
+        .all(tx)
+        .traced("SELECT", "stock")
+        .await
+        .map(levels)
 }
 
-async fn levels(tx: &DatabaseTransaction, sql: &str, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
-    let skus: Vec<String> = skus.iter().map(|sku| sku.0.clone()).collect();
-    let rows = tx.query_all_raw(statement(sql, [skus.into()])).traced("SELECT", "stock").await?;
-    rows.iter().map(|row| Ok((Sku(row.try_get("", "sku")?), row.try_get("", "available")?))).collect()
+/// The caller must have locked the row.
+pub(crate) async fn set_one(tx: &DatabaseTransaction, sku: &Sku, available: i64) -> Result<(), DbErr> {
+    let stock =
+        ActiveModel { sku: ActiveValue::Unchanged(sku.0.clone()), available: ActiveValue::Set(available) };
+    stock.update(tx).await.map(drop)
 }
 
 /// Stores the stock levels in `after` that differ from `before`. The caller must have locked their rows.
@@ -70,4 +72,13 @@ pub(crate) async fn set(tx: &DatabaseTransaction, before: &Levels, after: &Level
         return Ok(());
     }
     tx.execute_raw(statement(SET, [skus.into(), levels.into()])).traced("UPDATE", "stock").await.map(drop)
+}
+
+/// `eq_any` binds one array, so that batches of every size share a prepared statement.
+fn select(skus: &BTreeSet<Sku>) -> Select<Entity> {
+    Entity::find().filter(Column::Sku.eq_any(skus.iter().map(|sku| sku.0.clone())))
+}
+
+fn levels(rows: Vec<Model>) -> Levels {
+    rows.into_iter().map(|stock| (Sku(stock.sku), stock.available)).collect()
 }

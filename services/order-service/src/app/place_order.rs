@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    slice,
     time::Duration,
 };
 
@@ -10,8 +11,11 @@ use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
 
 use crate::{
     Error,
-    domain::{NewOrder, Order},
-    store::{self, orders::Placing},
+    domain::{NewOrder, Order, PricedOrder},
+    store::{
+        self,
+        orders::{Inserted, Placing},
+    },
 };
 
 /// The result of placing an order.
@@ -40,30 +44,29 @@ pub async fn place_order(
     new: NewOrder,
 ) -> Result<Placed, Error> {
     let trace = telemetry::context::current();
+
+    // 1. Begin.
     let tx = db.begin().await?;
-    let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
-    // Different customers may use the same idempotency key, but the key column is unique across all customers. The
-    // first customer's key is stored unchanged. If a later customer uses the same key, it is stored with that
-    // customer's name appended.
-    for key in [new.idempotency_key(), &new.customer_scoped_key()] {
-        if let Ok(order) = priced.clone() {
-            let placing = Placing { order, key, fingerprint: new.fingerprint(), trace: &trace };
-            if let Some(order) = insert(&tx, topic, answer_timeout, vec![placing]).await?.remove(key) {
-                tx.commit().await?;
-                return Ok(Placed { order, replayed: false });
-            }
-        }
+    let menu = store::menu::find(&tx, &new.skus()).await?;
+    let priced = match new.clone().price(&menu) {
+        Ok(priced) => priced,
         // A repeated request gets its order back, even if the menu has changed since.
-        let earlier = store::orders::find_by_key(&tx, key).await?;
-        if let Some((order, fingerprint)) = earlier.filter(|(order, _)| new.is_from(&order.customer)) {
-            return if new.repeats(&order, &fingerprint) {
-                Ok(Placed { order, replayed: true })
-            } else {
-                Err(Error::KeyReused)
-            };
-        }
-    }
-    Err(priced.map_or_else(Error::Invalid, |_| Error::KeyReused))
+        Err(invalid) => return find_repeat(&tx, &new).await?.ok_or(Error::Invalid(invalid)),
+    };
+
+    // 2. Insert the order.
+    let inserted = match insert_order(&tx, &new, &priced, &trace, answer_timeout).await? {
+        Insertion::New(inserted) => inserted,
+        Insertion::Repeat(placed) => return Ok(placed),
+    };
+    let (order, event) = priced.place(inserted.id, inserted.created_at);
+
+    // 3. Append its event. The order needs no lock, because no other transaction can see it yet.
+    brew_outbox::append_already_locked(&tx, vec![shop_service::outbox_row(topic, &event, trace)?]).await?;
+
+    // 4. Commit both, or neither.
+    tx.commit().await?;
+    Ok(Placed { order, replayed: false })
 }
 
 /// Places many orders in one transaction. Each order keeps its own trace context. Returns one result per request. The
@@ -78,8 +81,10 @@ pub(crate) async fn place_orders(
     let tx = db.begin().await?;
     let skus: BTreeSet<String> = requests.iter().flat_map(|(new, _)| new.skus()).collect();
     let menu = store::menu::find(&tx, &Vec::from_iter(skus)).await?;
+
     // If several requests have the same idempotency key, only the first is inserted. The others get `None`.
-    let (mut keys, mut placings) = (BTreeSet::new(), Vec::new());
+    let mut keys = BTreeSet::new();
+    let mut placings = Vec::new();
     for (new, trace) in requests {
         let key = new.idempotency_key();
         if keys.insert(key)
@@ -88,27 +93,65 @@ pub(crate) async fn place_orders(
             placings.push(Placing { order, key, fingerprint: new.fingerprint(), trace });
         }
     }
-    let mut placed = insert(&tx, topic, answer_timeout, placings).await?;
-    tx.commit().await?;
-    Ok(requests.iter().map(|(new, _)| placed.remove(new.idempotency_key())).collect())
-}
+    let inserted = store::orders::insert(&tx, &placings, answer_timeout).await?;
 
-/// Stores each order with its lines and its outbox event. Skips an order whose idempotency key is already in use.
-/// Returns a map from idempotency key to stored order.
-async fn insert<'a>(
-    tx: &DatabaseTransaction,
-    topic: &str,
-    answer_timeout: Duration,
-    placings: Vec<Placing<'a>>,
-) -> Result<BTreeMap<&'a str, Order>, Error> {
-    let inserted = store::orders::insert(tx, &placings, answer_timeout).await?;
-    let (mut orders, mut events) = (BTreeMap::new(), Vec::new());
+    let mut orders = BTreeMap::new();
+    let mut events = Vec::new();
     for Placing { order, key, trace, .. } in placings {
-        let Some(&(id, created_at)) = inserted.get(key) else { continue };
-        let (order, event) = order.place(id, created_at);
+        let Some(inserted) = inserted.get(key) else { continue };
+        let (order, event) = order.place(inserted.id, inserted.created_at);
         events.push(shop_service::outbox_row(topic, &event, trace.clone())?);
         orders.insert(key, order);
     }
-    brew_outbox::append_already_locked(tx, events).await?;
-    Ok(orders)
+    brew_outbox::append_already_locked(&tx, events).await?;
+
+    tx.commit().await?;
+    Ok(requests.iter().map(|(new, _)| orders.remove(new.idempotency_key())).collect())
+}
+
+enum Insertion {
+    New(Inserted),
+    Repeat(Placed),
+}
+
+async fn insert_order(
+    tx: &DatabaseTransaction,
+    new: &NewOrder,
+    priced: &PricedOrder,
+    trace: &BTreeMap<String, String>,
+    answer_timeout: Duration,
+) -> Result<Insertion, Error> {
+    for key in &stored_keys(new) {
+        let placing = Placing { order: priced.clone(), key, fingerprint: new.fingerprint(), trace };
+        let mut inserted = store::orders::insert(tx, slice::from_ref(&placing), answer_timeout).await?;
+        if let Some(inserted) = inserted.remove(key) {
+            return Ok(Insertion::New(inserted));
+        }
+        if let Some(placed) = find_repeat(tx, new).await? {
+            return Ok(Insertion::Repeat(placed));
+        }
+    }
+    Err(Error::KeyReused)
+}
+
+/// Returns the order that the customer has already placed with this idempotency key. Fails if its body differs.
+async fn find_repeat(tx: &DatabaseTransaction, new: &NewOrder) -> Result<Option<Placed>, Error> {
+    for key in &stored_keys(new) {
+        let earlier = store::orders::find_by_key(tx, key).await?;
+        if let Some((order, fingerprint)) = earlier.filter(|(order, _)| new.is_from(&order.customer)) {
+            let is_repeat = new.repeats(&order, &fingerprint);
+            return if is_repeat {
+                Ok(Some(Placed { order, replayed: true }))
+            } else {
+                Err(Error::KeyReused)
+            };
+        }
+    }
+    Ok(None)
+}
+
+/// Different customers may use the same idempotency key, but the key column is unique. The first customer's key is
+/// stored unchanged, and a later customer's has that customer's name appended.
+fn stored_keys(new: &NewOrder) -> [String; 2] {
+    [new.idempotency_key().to_owned(), new.customer_scoped_key()]
 }

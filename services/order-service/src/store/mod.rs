@@ -9,7 +9,6 @@ pub(crate) mod restored;
 pub(crate) mod sagas;
 
 use database::Migration;
-use sea_orm::{DbBackend, Statement, Value};
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -44,8 +43,4 @@ pub fn migrations() -> Vec<Migration> {
     ));
     all.extend(database::audit::migrations());
     all
-}
-
-fn statement(sql: &str, values: impl IntoIterator<Item = Value>) -> Statement {
-    Statement::from_sql_and_values(DbBackend::Postgres, sql, values)
 }

@@ -5,11 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use database::internal::TracedStatement;
 use events::{CancelReason, OrderId, OrderLine, Sku};
 use sea_orm::{QueryOrder, QuerySelect, TransactionTrait, entity::prelude::*};
+use shop_service::internal::statement;
 use time::OffsetDateTime;
 
 use crate::domain::{Order, OrderStatus, PaymentAnswer, PricedOrder, Saga, StockAnswer};
 
-use super::{order_lines, statement};
+use super::order_lines;
 
 #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
 #[sea_orm(table_name = "orders")]
@@ -78,27 +79,34 @@ pub(crate) struct Placing<'a> {
     pub(crate) trace: &'a BTreeMap<String, String>,
 }
 
-/// Stores `orders` and their lines. The orders must have distinct idempotency keys. Returns a map from each stored
-/// order's key to its id and creation time. Skips an order whose key is already in use. If an uncommitted transaction
-/// has inserted the same key, waits for that transaction first.
+/// The values that the database has chosen for a new order.
+pub(crate) struct Inserted {
+    pub(crate) id: OrderId,
+    pub(crate) created_at: OffsetDateTime,
+}
+
+/// Stores `orders` and their lines, and returns them by idempotency key. The keys must be distinct. Skips an order
+/// whose key is already in use. If an uncommitted transaction has inserted the same key, waits for that one first.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
     orders: &[Placing<'_>],
     answer_timeout: Duration,
-) -> Result<BTreeMap<String, (OrderId, OffsetDateTime)>, DbErr> {
+) -> Result<BTreeMap<String, Inserted>, DbErr> {
     let rows = (1..).zip(orders).map(|(position, Placing { order, key, trace, .. })| {
         serde_json::json!({
             "key": key, "customer": order.customer, "total_minor": order.total_minor, "currency": order.currency,
             "lines": order.lines, "trace": trace, "position": position,
         })
-});
+    });
     let fingerprints: Vec<Vec<u8>> = orders.iter().map(|placing| placing.fingerprint.clone()).collect();
     let values = [rows.collect::<Json>().into(), fingerprints.into(), answer_timeout.as_secs_f64().into()];
     let inserted = tx.query_all_raw(statement(INSERT, values)).traced("INSERT", "orders").await?;
     inserted
         .iter()
         .map(|row| {
-            Ok((row.try_get("", "key")?, (OrderId(row.try_get("", "id")?), row.try_get("", "created_at")?)))
+            let inserted =
+                Inserted { id: OrderId(row.try_get("", "id")?), created_at: row.try_get("", "created_at")? };
+            Ok((row.try_get("", "key")?, inserted))
         })
         .collect()
 }
@@ -124,9 +132,9 @@ pub(crate) async fn versions(
     db: &impl ConnectionTrait,
     ids: Vec<i64>,
 ) -> Result<BTreeMap<OrderId, i64>, DbErr> {
-    let sql = "select id, version from orders where id = any ($1::bigint[])";
-    let rows = db.query_all_raw(statement(sql, [ids.into()])).await?;
-    rows.iter().map(|row| Ok((OrderId(row.try_get("", "id")?), row.try_get("", "version")?))).collect()
+    let select = Entity::find().select_only().columns([Column::Id, Column::Version]);
+    let rows: Vec<(i64, i64)> = select.filter(Column::Id.eq_any(ids)).into_tuple().all(db).await?;
+    Ok(rows.into_iter().map(|(id, version)| (OrderId(id), version)).collect())
 }
 
 /// Returns up to `limit` orders with ids below `before`, newest first.

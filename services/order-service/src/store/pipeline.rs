@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
-
-use super::statement;
+use shop_service::internal::statement;
 
 /// Extends the deadlines of pending orders by the time that each order spent waiting during a pipeline stall. A stall
 /// is a gap of more than five seconds between two calls of [`record_flowing`]. This query cannot deadlock with the

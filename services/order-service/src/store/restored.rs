@@ -5,8 +5,7 @@ use std::time::Duration;
 use events::{Envelope, OrderCreated, OrderId};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 use serde_json::json;
-
-use super::statement;
+use shop_service::internal::statement;
 
 /// Recreates an order that was lost in a database restore. The order and its lines come from the `order.created` event.
 /// Events carry no personal data, so the customer is unknown.

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use database::internal::TracedStatement;
 use events::{CancelReason, OrderId};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
+use shop_service::internal::statement;
 use uuid::Uuid;
 
-use super::statement;
 use crate::domain::{OrderStatus, PaymentAnswer, Saga, Step, StockAnswer};
 
 const LOCK: &str = "

@@ -10,11 +10,12 @@ use events::OrderId;
 use recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use serde_json::{Value as Json, json};
+use shop_service::internal::statement;
 use uuid::Uuid;
 
 use crate::domain::{Operation, Payment};
 
-use super::{parse_id, statement};
+use super::parse_id;
 
 /// A stored provider call. Every attempt sends the same idempotency key and body.
 #[derive(Debug, Clone)]

@@ -4,7 +4,7 @@ pub mod calls;
 pub(crate) mod payments;
 
 use database::Migration;
-use sea_orm::{DbBackend, DbErr, Statement, Value};
+use sea_orm::DbErr;
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -28,10 +28,6 @@ pub fn migrations() -> Vec<Migration> {
         include_str!("../../migrations/0003_restored_payments.down.sql"),
     ));
     all
-}
-
-fn statement(sql: &str, values: impl IntoIterator<Item = Value>) -> Statement {
-    Statement::from_sql_and_values(DbBackend::Postgres, sql, values)
 }
 
 fn parse_id(text: &str) -> Result<events::OrderId, DbErr> {

@@ -4,20 +4,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use database::internal::TracedStatement;
 use events::{OrderCreated, OrderId};
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
-use serde_json::{Value as Json, json};
+use sea_orm::{DatabaseTransaction, QueryOrder, QuerySelect, entity::prelude::*};
+use serde_json::json;
+use shop_service::internal::statement;
 
 use crate::domain::{Payment, Status};
 
-use super::{parse_id, statement};
+use super::parse_id;
 
-const LOCK: &str = "
-select order_id, amount_minor, currency, token, status, cancel_requested, authorization_id, version
-  from payments where order_id = any ($1::text[]) order by order_id for update";
+#[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
+#[sea_orm(table_name = "payments")]
+pub struct Model {
+    #[sea_orm(primary_key, auto_increment = false)]
+    pub order_id: String,
+    pub amount_minor: i64,
+    pub currency: String,
+    pub token: String,
+    pub status: String,
+    pub cancel_requested: bool,
+    pub authorization_id: Option<Uuid>,
+    pub version: i64,
+}
 
-const FIND: &str = "
-select order_id, amount_minor, currency, token, status, cancel_requested, authorization_id, version
-  from payments where order_id = $1";
+#[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+pub enum Relation {}
+
+impl ActiveModelBehavior for ActiveModel {}
 
 const UPDATE: &str = "
 update payments
@@ -36,14 +48,14 @@ pub(crate) type Payments = BTreeMap<OrderId, Payment>;
 /// Locks and returns the existing payments of `orders`. Every batch locks them sorted by order id, which prevents
 /// deadlocks.
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Payments, DbErr> {
-    let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
-    let rows = tx.query_all_raw(statement(LOCK, [ids.into()])).traced("SELECT", "payments").await?;
-    rows.iter().map(payment).map(|payment| payment.map(|one| (one.order_id, one))).collect()
+    let select = Entity::find().filter(Column::OrderId.eq_any(orders.iter().map(ToString::to_string)));
+    let rows =
+        select.order_by_asc(Column::OrderId).lock_exclusive().all(tx).traced("SELECT", "payments").await?;
+    rows.into_iter().map(|row| payment(row).map(|one| (one.order_id, one))).collect()
 }
 
 pub(crate) async fn find(db: &impl ConnectionTrait, id: OrderId) -> Result<Option<Payment>, DbErr> {
-    let row = db.query_one_raw(statement(FIND, [id.to_string().into()])).await?;
-    row.as_ref().map(payment).transpose()
+    Entity::find_by_id(id.to_string()).one(db).await?.map(payment).transpose()
 }
 
 /// Stores each payment in `after` that is new or differs from its entry in `before`. `before` must be the result of
@@ -75,19 +87,30 @@ fn row(payment: &Payment) -> Json {
     })
 }
 
-fn payment(row: &QueryResult) -> Result<Payment, DbErr> {
-    let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
-    let status: String = row.try_get("", "status")?;
+fn payment(row: Model) -> Result<Payment, DbErr> {
+    let Model {
+        order_id,
+        amount_minor,
+        currency,
+        token,
+        status,
+        cancel_requested,
+        authorization_id,
+        version,
+    } = row;
+    let order_id = parse_id(&order_id)?;
+    let status = Status::parse(&status)
+        .ok_or_else(|| DbErr::Type(format!("{order_id} has the unknown status {status}")))?;
+
     Ok(Payment {
         order_id,
-        amount_minor: row.try_get("", "amount_minor")?,
-        currency: row.try_get("", "currency")?,
-        token: row.try_get("", "token")?,
-        status: Status::parse(&status)
-            .ok_or_else(|| DbErr::Type(format!("{order_id} has the unknown status {status}")))?,
-        cancel_requested: row.try_get("", "cancel_requested")?,
-        authorization_id: row.try_get("", "authorization_id")?,
-        version: row.try_get("", "version")?,
+        amount_minor,
+        currency,
+        token,
+        status,
+        cancel_requested,
+        authorization_id,
+        version,
     })
 }
 
