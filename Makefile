@@ -389,7 +389,7 @@ test-stack: ## Test the Compose stack with killed containers and a Kafka outage,
 test-stack-order: ## Take one order through the Compose stack, then delete it
 	@bash deploy/stack_test.sh order
 
-test-stack-overload: ## Overload the Compose stack with six publishers for ten minutes, and check its memory (Linux)
+test-stack-overload: ## Overload the Compose stack with six publishers for ten minutes, and check its memory and latency (Linux)
 	@bash deploy/stack_test.sh overload
 
 ALERTS := deploy/prometheus

@@ -65,6 +65,18 @@ check_console() {
     done
 }
 
+# The documented bound is five seconds, or the work of 1,000 orders. A starved machine may take twice that, plus ten.
+check_slowest_order() {
+    awk '/completed per second/ { gsub(/[^0-9.]/, ""); rate = $0 + 0 }
+        /placed to completed max/ { gsub(/[^0-9]/, ""); slowest = $0 / 1000 }
+        END {
+            if (!rate) exit 1
+            bound = 1000 / rate > 5 ? 1000 / rate : 5
+            printf "the slowest order took %.1f s, and the bound is %.1f s at %d orders a second\n", slowest, bound, rate
+            exit slowest > 2 * bound + 10
+        }' "$WORK/load"
+}
+
 build=(--build)
 [ "${STACK_BUILD:-yes}" != no ] || build=(--no-build)
 
@@ -90,6 +102,7 @@ if [ "${1:-}" = overload ]; then
         load --no-retry --rate "${STACK_OVERLOAD_RATE:-1000}" --duration "${STACK_OVERLOAD_DURATION:-10m}" | tee "$WORK/load" ||
         die "the stack did not withstand the load"
     grep --quiet 'rejected[^0-9]*[1-9]' "$WORK/load" || die "the shop refused no order; raise STACK_OVERLOAD_RATE"
+    check_slowest_order || die "backpressure did not bound the orders' latency"
     stop_if_crashed
     say "PASS: nothing crashed, and no event was lost or applied twice"
     exit

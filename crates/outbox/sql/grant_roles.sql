@@ -121,7 +121,8 @@ begin
                        when relname in ('outbox', 'dead_letter_decisions', 'inbox_decisions', 'operator_actions')
                            then '{SELECT, INSERT}'
                        -- The service reads these tables to check whether its rows are waiting for a publisher.
-                       when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked') then '{SELECT}'
+                       when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked', 'outbox_control',
+                                        'outbox_replicas') then '{SELECT}'
                        when relname ~ outbox_names and relname <> 'outbox_id_seq' then '{}'
                        -- After a database restore, the service may advance `outbox_id_seq` with setval, which needs
                        -- UPDATE.

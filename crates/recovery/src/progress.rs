@@ -22,8 +22,9 @@ use crate::{Error, Service, restore::Fence};
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long [`Probe::round_trip`] waits for each of these to catch up: the service's own outbox, each other service,
-/// and the service's own consumer.
-const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// and the service's own consumer. A bad event holds its offset for about 35 seconds, which can delay both the report
+/// in progress and the next one. With less time, a trickle of bad events would make their orders pile up as backlog.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(80);
 /// A consumer that has processed every record can still have committed offsets below the end offsets. To detect that
 /// case, the wait for the consumer reads the gap between those offsets once every `READ_EVERY` polls.
 const READ_EVERY: u64 = 10;
@@ -95,7 +96,7 @@ impl Probe {
     /// # Errors
     /// Returns an error if Postgres or Kafka is unreachable, or if the database has not been compared with Kafka since
     /// its last restart or restore. Also returns an error if this service's outbox, its consumer or another service
-    /// takes more than 30 seconds to catch up.
+    /// takes more than 80 seconds to catch up.
     pub async fn round_trip(&mut self) -> Result<(), Error> {
         wait_for("its own outbox", self.stages.await_outbox()).await?;
         let output = self.stages.service.output();

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use nix::sys::signal::Signal;
-use shop::{BREW, GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
-use testkit::{Broker, Server};
+use shop::{BREW, GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Shop};
+use testkit::{Broker, Server, within};
 use tokio::sync::Mutex;
 
 const OUTAGE: Duration = Duration::from_secs(300);
@@ -55,6 +55,32 @@ async fn orders_are_not_cancelled_during_a_five_minute_outbox_pause() {
     shop.assert_all_complete(330).await;
 }
 
+/// Each outage queues 1,800 orders, which exceeds the limit of the backlog.
+#[tokio::test]
+async fn shop_accepts_every_order_during_an_outage_of_kafka_the_publishers_or_a_consumer() {
+    let _cpu = CPU.lock().await;
+    let (server, mut broker) = tokio::join!(Server::start(), Broker::start());
+    let mut shop = open(&server, &broker).await;
+    shop.customers.load(10, SECOND).await;
+    shop.assert_all_complete(10).await;
+
+    let mut orders = 10;
+    for service in [Some(PUBLISHER), Some(INVENTORY), None] {
+        match service {
+            Some(name) => shop.kill(name),
+            None => broker.kill().await,
+        }
+        assert_eq!(shop.customers.count_accepted(1800, 90 * SECOND).await, 1800, "without {service:?}");
+
+        match service {
+            Some(name) => shop.start(name, &[]).await,
+            None => broker.restart().await,
+        }
+        orders += 1800;
+        shop.assert_all_complete(orders).await;
+    }
+}
+
 #[tokio::test]
 async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
     let cpu = CPU.lock().await;
@@ -71,7 +97,7 @@ async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
     shop.await_count(ORDERS, waited, 20).await;
 }
 
-/// The failing orders time out after a minute, and their cancellations fail too.
+/// The failing orders time out once no event waits any more, and their cancellations fail too.
 #[tokio::test]
 async fn other_orders_complete_while_one_in_a_hundred_fails_for_three_minutes() {
     let _cpu = CPU.lock().await;
@@ -91,7 +117,8 @@ async fn other_orders_complete_while_one_in_a_hundred_fails_for_three_minutes() 
         select (extract(epoch from percentile_disc(0.99) within group (order by at - created_at)) * 1000)::bigint
           from orders join order_history on order_id = id where to_status = 'completed' and id > 10";
     println!("the other orders have a p99 of {} ms", shop.database(ORDERS).number(p99).await);
-    assert!(shop.dead_letters(INVENTORY).await > 36 + 5, "too few cancellations failed");
+    let have_failed = async || (shop.dead_letters(INVENTORY).await > 36 + 5).then_some(());
+    within(OUTAGE, "the cancellations' dead letters", have_failed).await;
 
     shop.fix(INVENTORY).await;
     shop.brew("dlq redrive --all").await;

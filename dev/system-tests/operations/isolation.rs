@@ -1,9 +1,9 @@
-//! An event that fails in one of the shop's services holds up no other order, and an outage makes few dead letters.
+//! An event that fails in the shop holds up no other order, and a fault that ends makes no dead letter.
 
 use std::time::Duration;
 
 use events::topic;
-use testkit::{free_address, http_get, until};
+use testkit::{free_address, http_get, until, within};
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
 
@@ -46,13 +46,15 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
     shop.refuse(PAYMENTS, "gateway_calls", "new.operation = 'refund'").await;
     shop.customers.load(12, SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 10).await;
-    inventory.await_value(DEAD_LETTERS, 2).await;
-
     shop.await_count(PAYMENTS, "payments where status = 'captured'", 12).await;
     shop.brew("order cancel order-2").await;
-    payments.await_value(DEAD_LETTERS, 1).await;
+
+    // Later successes of both event types show that the handlers work.
     shop.customers.load(10, SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 20).await;
+    shop.customers.place("latte", "tok_declined").await;
+    inventory.await_value(DEAD_LETTERS, 2).await;
+    payments.await_value(DEAD_LETTERS, 1).await;
 
     let status = shop.brew(&format!("inbox status --url {}", shop.database(INVENTORY).url)).await;
     assert!(status.contains("brewctl dlq list --of inventory-service"), "{status}");
@@ -68,24 +70,85 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
 }
 
 #[tokio::test]
-async fn failure_of_every_confirmation_is_an_outage() {
+async fn failing_burst_and_its_redrive_hold_up_no_other_order() {
     let mut shop = Shop::open().await;
-    let inventory = Metrics::of(&mut shop, INVENTORY).await;
-    shop.refuse(INVENTORY, "reservations", "new.status = 'committed'").await;
+    shop.customers.load(1, SECOND).await;
+    shop.await_final_orders().await;
+    shop.refuse(INVENTORY, "reservation_lines", "new.sku = 'mocha'").await;
+    let await_dead_letters = async |shop: &Shop, count| {
+        until("the dead letters", async || (shop.dead_letters(INVENTORY).await == count).then_some(())).await;
+    };
 
-    shop.customers.load(40, 4 * SECOND).await;
-    let is_stuck = |line: &str| line.starts_with(STUCK_KEYS) && !line.ends_with(" 0");
-    let stuck =
-        async || http_get(&inventory.address, "/metrics").await.filter(|page| page.lines().any(is_stuck));
-    until("stuck keys", stuck).await;
-    shop.customers.load(10, 4 * SECOND).await;
-    assert_eq!(shop.dead_letters(INVENTORY).await, 4);
+    for _ in 0..30 {
+        shop.customers.place("mocha", "tok_good").await;
+    }
+    shop.customers.load(12, 6 * SECOND).await;
+    shop.await_count(ORDERS, COMPLETED, 13).await;
+    assert_eq!(shop.dead_letters(INVENTORY).await, 0, "the lattes waited for the mochas' dead letters");
+    await_dead_letters(&shop, 30).await;
+
+    shop.start(INVENTORY, &[]).await;
+    shop.brew("dlq redrive --all").await;
+    shop.customers.load(12, SECOND).await;
+    shop.await_count(ORDERS, COMPLETED, 25).await;
+    await_dead_letters(&shop, 60).await;
 
     shop.fix(INVENTORY).await;
-    shop.await_count(ORDERS, COMPLETED, 46).await;
-    inventory.await_value(STUCK_KEYS, 0).await;
     shop.brew("dlq redrive --all").await;
-    shop.assert_all_complete(50).await;
+    shop.await_final_orders().await;
+    shop.brew("verify --wait 60s").await;
+}
+
+#[tokio::test]
+async fn failing_cancellation_heals_without_a_dead_letter() {
+    let mut shop = Shop::open().await;
+    shop.stop(INVENTORY).await;
+    shop.customers.load(2, SECOND).await;
+    shop.await_count(PAYMENTS, "payments where status = 'authorized'", 2).await;
+
+    shop.refuse(PAYMENTS, "gateway_calls", "new.order_id = 'order-1'").await;
+    shop.brew("order cancel order-1").await;
+    shop.brew("order cancel order-2").await;
+    shop.await_count(ORDERS, "order_history where at < now() - interval '8 seconds'", 2).await;
+    assert_eq!(shop.count(PAYMENTS, "payments where status = 'voided'").await, 1);
+
+    shop.fix(PAYMENTS).await;
+    shop.await_count(PAYMENTS, "payments where status = 'voided'", 2).await;
+    assert_eq!(shop.dead_letters(PAYMENTS).await, 0);
+    shop.start(INVENTORY, &[]).await;
+    shop.brew("verify --wait 60s").await;
+}
+
+#[tokio::test]
+async fn failing_migration_of_two_minutes_cancels_no_order_and_shows_as_retrying() {
+    let mut shop = Shop::open().await;
+    // The console looks for a group with the consumer's name.
+    let inventory = free_address();
+    shop.start(INVENTORY, &[("BREW__ADMIN__ADDRESS", &inventory), ("BREW__CONSUMER__GROUP", INVENTORY)])
+        .await;
+    let inventory = Metrics { address: inventory };
+    let (_console, console) = shop.console(&["--development"], &[]).await;
+    shop.customers.load(1, SECOND).await;
+    shop.await_final_orders().await;
+
+    let required_column = "alter table reservations add barista text not null default 'Ada';
+                           alter table reservations alter barista drop default";
+    shop.execute(INVENTORY, required_column).await;
+    shop.customers.load(20, SECOND).await;
+    inventory.await_value(STUCK_KEYS, 20).await;
+    let old_orders = "orders where status = 'pending' and created_at < now() - interval '2 minutes'";
+    let have_aged = async || (shop.count(ORDERS, old_orders).await == 20).then_some(());
+    within(130 * SECOND, "two minutes", have_aged).await;
+
+    let metrics = http_get(&console, "/metrics").await.unwrap();
+    assert!(metrics.contains("brew_group_stopped{group=\"inventory-service\"} 0"), "{metrics}");
+    let status = shop.brew(&format!("inbox status --url {}", shop.database(INVENTORY).url)).await;
+    assert!(status.contains("brew.orders.v1/"), "{status}");
+
+    shop.execute(INVENTORY, "alter table reservations drop barista").await;
+    shop.assert_all_complete(21).await;
+    inventory.await_value(STUCK_KEYS, 0).await;
+    assert_eq!(shop.dead_letters(INVENTORY).await, 0);
 }
 
 #[tokio::test]
@@ -126,6 +189,28 @@ async fn failing_response_of_the_provider_repeats_no_other_call() {
     shop.assert_all_complete(30).await;
 }
 
+#[tokio::test]
+async fn restore_check_leaves_unread_failing_events_to_the_consumer() {
+    let mut shop = Shop::open().await;
+    shop.await_count(INVENTORY, "restore_check where restore_check_passed()", 1).await;
+    shop.stop(INVENTORY).await;
+    shop.refuse(INVENTORY, "reservations", "new.order_id = 'order-6'").await;
+    let refuse_at_commit = "
+        create constraint trigger refuse_at_commit after insert on reservations initially deferred
+           for each row when (new.order_id = 'order-7') execute function refuse()";
+    shop.execute(INVENTORY, refuse_at_commit).await;
+    shop.customers.load(12, SECOND).await;
+    shop.await_count(ORDERS, "outbox where published_at is null", 0).await;
+    shop.execute(INVENTORY, "update restore_check set incarnation = null").await;
+
+    shop.start(INVENTORY, &[]).await;
+    shop.await_count(ORDERS, COMPLETED, 10).await;
+
+    shop.fix(INVENTORY).await;
+    shop.assert_all_complete(12).await;
+    assert_eq!(shop.dead_letters(INVENTORY).await, 0);
+}
+
 /// Only the replay marks a payment for a lookup at the provider, so the check must not skip the event.
 #[tokio::test]
 async fn restore_check_retries_a_failing_event() {
@@ -138,7 +223,9 @@ async fn restore_check_retries_a_failing_event() {
     shop.execute(PAYMENTS, "update restore_check set incarnation = null").await;
 
     let log = shop.start_with_log(PAYMENTS, &[]).await;
-    let is_logged = async || std::fs::read_to_string(&log).unwrap().matches("no milk").nth(3).map(drop);
+    let names_it =
+        |line: &&str| ["order-6", "brew.orders.v1/", "no milk"].iter().all(|text| line.contains(text));
+    let is_logged = async || std::fs::read_to_string(&log).unwrap().lines().filter(names_it).nth(3).map(drop);
     until("four attempts of the check", is_logged).await;
 
     shop.fix(PAYMENTS).await;

@@ -61,7 +61,7 @@ async fn checkpoint_moves_past_old_dead_letters_and_stays_there_after_a_check() 
 }
 
 #[tokio::test]
-async fn replay_in_several_passes_skips_exactly_the_dead_letters() {
+async fn replay_in_several_passes_skips_exactly_the_consumed_dead_letters() {
     let mut shop = Shop::open().await;
     shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
     shop.stop(PAYMENTS).await;
@@ -77,12 +77,21 @@ async fn replay_in_several_passes_skips_exactly_the_dead_letters() {
         let letters: Vec<_> = ids.map(|id| dead_letter(b"k", id, &order.place())).collect();
         assert_eq!(producer.send(letters, tokio::time::Instant::now() + timeout).await.why(), None);
     }
+    // The consumer would read the last partition's dead letters again, so the check must replay them.
+    let group = messaging::Group::new(&testkit::kafka(), &shop.group(PAYMENTS)).unwrap();
+    let ends = group.ends(&["brew.orders.v1".to_owned()]).await.unwrap();
+    let consumed =
+        ends.iter().map(|(topic, partition, end)| (topic, partition, if partition == 5 { 0 } else { end }));
+    group.commit(consumed.collect(), String::new()).await.unwrap();
+    let unconsumed_letters = orders.iter().step_by(3).filter(|order| order.partition == 5).count() as i64;
+    assert!(unconsumed_letters > 0);
+
     let mark_replays = "alter table payments add is_replayed boolean default (not restore_check_passed());";
     shop.execute(PAYMENTS, &format!("{mark_replays} {REQUEST_CHECK}")).await;
 
     shop.start(PAYMENTS, &[]).await;
     shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
-    assert_eq!(shop.count(PAYMENTS, "payments where is_replayed").await, 40);
+    assert_eq!(shop.count(PAYMENTS, "payments where is_replayed").await, 40 + unconsumed_letters);
 }
 
 #[tokio::test]

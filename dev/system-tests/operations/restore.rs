@@ -94,6 +94,37 @@ async fn shop_under_load_recovers_its_orders_after_the_database_of_any_service_i
     assert_eq!(again["recovered"], serde_json::json!([]));
 }
 
+/// Every confirmation waits, while inventory-service reserves stock for the orders behind them.
+#[tokio::test]
+async fn shop_keeps_waiting_events_through_a_kill_a_rebalance_and_a_restore() {
+    let mut shop = Shop::open().await;
+    shop.refuse(INVENTORY, "reservations", "new.status = 'committed'").await;
+    let confirm_more = async |shop: &Shop, total| {
+        shop.customers.load(20, 4 * SECOND).await;
+        shop.await_count(ORDERS, "orders where status = 'confirmed'", total).await;
+    };
+    confirm_more(&shop, 20).await;
+
+    shop.kill(INVENTORY);
+    shop.start(INVENTORY, &[]).await;
+    confirm_more(&shop, 40).await;
+
+    let _replicas = [shop.start_replica(INVENTORY), shop.start_replica(INVENTORY)];
+    confirm_more(&shop, 60).await;
+    let name = shop.group(INVENTORY);
+    let group = messaging::Group::new(&testkit::kafka(), &name).unwrap();
+    testkit::until("six members", async || group.members(&name).await.ok().filter(|all| all.len() == 6))
+        .await;
+
+    let backup = back_up(&shop, INVENTORY).await;
+    confirm_more(&shop, 80).await;
+    tokio::join!(restore(&shop, INVENTORY, &backup), confirm_more(&shop, 100));
+
+    shop.fix(INVENTORY).await;
+    shop.assert_all_complete(100).await;
+    assert_eq!(shop.dead_letters(INVENTORY).await, 0);
+}
+
 /// payment-service authorizes ten payments while its outbox is paused, and a restore then erases the service's rows for
 /// those payments. Kafka has no events for these authorizations, so only the provider still knows about them.
 /// payment-service must capture or void each one, and must not authorize any order again.

@@ -14,7 +14,10 @@ use nix::sys::signal::Signal;
 use proto::order::v1::{OrderLine, PlaceOrderRequest, order_service_client::OrderServiceClient};
 use testkit::{Service, TestDatabase, free_address, until};
 use tokio::sync::{Mutex, MutexGuard};
-use tonic::transport::{Channel, Endpoint};
+use tonic::{
+    Code, Status,
+    transport::{Channel, Endpoint},
+};
 use uuid::Uuid;
 
 pub const BREW: &str = env!("CARGO_BIN_EXE_brew");
@@ -81,7 +84,12 @@ impl Shop {
     /// method sets.
     pub async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
         self.stop(name).await;
-        self.spawn(name, overrides, Stdio::inherit());
+        self.processes.insert(name, self.spawn(name, overrides, Stdio::inherit()));
+    }
+
+    /// Starts one more process of a service. Dropping the result kills it.
+    pub fn start_replica(&self, name: &'static str) -> Service {
+        self.spawn(name, &[("BREW__GRPC__ADDRESS", "127.0.0.1:0")], Stdio::inherit())
     }
 
     /// Like [`Self::start`], but logs warnings to a file, and returns its path.
@@ -89,7 +97,8 @@ impl Shop {
         self.stop(name).await;
         std::fs::create_dir_all(&self.state).unwrap();
         let path = self.state.join(format!("{name}.log"));
-        self.spawn(name, &[overrides, &[("RUST_LOG", "warn")]].concat(), File::create(&path).unwrap().into());
+        let overrides = [overrides, &[("RUST_LOG", "warn")]].concat();
+        self.processes.insert(name, self.spawn(name, &overrides, File::create(&path).unwrap().into()));
         path
     }
 
@@ -99,7 +108,7 @@ impl Shop {
         format!("{service}-{}", self.addresses[service])
     }
 
-    fn spawn(&mut self, name: &'static str, overrides: &[(&str, &str)], log: Stdio) {
+    fn spawn(&self, name: &'static str, overrides: &[(&str, &str)], log: Stdio) -> Service {
         let url = |service| self.database(service).url;
         let mut settings = match name {
             PUBLISHER => vec![
@@ -121,13 +130,15 @@ impl Shop {
         settings.extend(
             (name == PAYMENTS).then(|| ("BREW__GATEWAY__URL", format!("http://{}", self.addresses[GATEWAY]))),
         );
+        let peer_groups = [self.group(INVENTORY), self.group(PAYMENTS)].join(",");
+        settings.extend((name == ORDERS).then_some(("BREW__ORDERS__PEER_GROUPS", peer_groups)));
         settings.push((
             "RUST_LOG",
             std::env::var("RUST_LOG").unwrap_or_else(|_| "error,librdkafka=off".to_owned()),
         ));
         let mut settings: Vec<_> = settings.iter().map(|(key, value)| (*key, value.as_str())).collect();
         settings.extend(overrides);
-        self.processes.insert(name, Service::logging_to(log, &program(name), &settings));
+        Service::logging_to(log, &program(name), &settings)
     }
 
     /// Starts `brewctl console` on this shop, and returns the process and its address.
@@ -152,6 +163,10 @@ impl Shop {
             process.signal(Signal::SIGTERM);
             process.ended().await;
         }
+    }
+
+    pub fn kill(&mut self, name: &str) {
+        self.processes.remove(name).unwrap().signal(Signal::SIGKILL);
     }
 
     pub fn signal(&self, name: &str, signal: Signal) {
@@ -252,16 +267,29 @@ pub struct Customers(OrderServiceClient<Channel>);
 impl Customers {
     /// Places an order, retrying with the same idempotency key until the shop accepts it, and returns its id.
     pub async fn place(&self, sku: &str, token: &str) -> String {
-        let request = PlaceOrderRequest {
-            customer: "ada".to_owned(),
-            lines: vec![OrderLine { sku: sku.to_owned(), quantity: 1 }],
-            idempotency_key: Uuid::new_v4().to_string(),
-            payment_token: token.to_owned(),
-        };
+        let request = request(sku, token);
         let placed = until("the order to be accepted", async || {
             self.0.clone().place_order(request.clone()).await.ok()
         });
         placed.await.into_inner().order.unwrap().order_id
+    }
+
+    pub async fn try_place(&self, sku: &str, token: &str) -> Result<(), Status> {
+        self.0.clone().place_order(request(sku, token)).await.map(drop)
+    }
+
+    /// Offers `orders` valid orders, evenly spread over `duration` and without retries.
+    pub async fn count_accepted(&self, orders: u32, duration: Duration) -> u32 {
+        let mut pace = tokio::time::interval(duration / orders);
+        let mut accepted = 0;
+        for _ in 0..orders {
+            pace.tick().await;
+            match self.try_place("latte", "tok_good").await {
+                Ok(()) => accepted += 1,
+                Err(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status}"),
+            }
+        }
+        accepted
     }
 
     /// Places `orders` valid orders, evenly spread over `duration`.
@@ -274,6 +302,15 @@ impl Customers {
             pace.tick().await;
         }
         ids
+    }
+}
+
+fn request(sku: &str, token: &str) -> PlaceOrderRequest {
+    PlaceOrderRequest {
+        customer: "ada".to_owned(),
+        lines: vec![OrderLine { sku: sku.to_owned(), quantity: 1 }],
+        idempotency_key: Uuid::new_v4().to_string(),
+        payment_token: token.to_owned(),
     }
 }
 

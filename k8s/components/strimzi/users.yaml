@@ -31,6 +31,11 @@ spec:
         operations: [Describe]
       - resource: {type: group, name: brew.answered.payment-service, patternType: literal}
         operations: [Describe]
+      # Backpressure checks whether the other services' groups have members.
+      - resource: {type: group, name: inventory-service, patternType: literal}
+        operations: [Describe]
+      - resource: {type: group, name: payment-service, patternType: literal}
+        operations: [Describe]
       # Topic readers look up this group's coordinator. They never join the group or commit to it.
       - resource: {type: group, name: brew-reader, patternType: literal}
         operations: [Describe]

@@ -50,7 +50,8 @@ pub async fn run(
     let subscription =
         Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
     service.consume(subscription, restore_check.clone(), handler).await?;
-    service.tasks.spawn("restore check", restore_check.run(Rebuilder { topic }, stop.clone()));
+    let check = restore_check.run_with_isolation(Rebuilder { topic }, config.isolate_failures, stop.clone());
+    service.tasks.spawn("restore check", check);
     if mode == ConsumeMode::Forever {
         let has_backlog = || async { Ok(false) };
         service.tasks.spawn("progress", recovery::progress::report(recovery, has_backlog, stop.clone()));

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error, serve_with,
     settings::{AllSettings, Settings, load_all},
+    sweeper::PEERS,
 };
 
 /// Loads the settings from the defaults, `file` and the environment.
@@ -41,6 +42,7 @@ impl From<Settings> for AllSettings {
             max_wait_ms: 3_600_000,
             max_backlog_ms: 5000,
             max_open: 100_000,
+            peer_groups: PEERS.map(str::to_owned).into(),
             isolate_failures: false,
             security: auth::Options::default(),
         }

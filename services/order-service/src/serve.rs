@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
-    admission::{Admission, Limits},
+    admission::{Admission, Limits, Outages},
     app::Rebuilder,
     consumer::Handler,
     group_commit::GroupCommit,
@@ -44,13 +44,15 @@ pub async fn serve_with(
         max_backlog: Duration::from_millis(settings.max_backlog_ms),
     });
     let max_wait = Duration::from_millis(settings.max_wait_ms);
-    let AllSettings { base: settings, isolate_failures, .. } = settings;
+    let AllSettings { base: settings, isolate_failures, peer_groups, .. } = settings;
     let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
     service.isolates_failures = isolate_failures;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.orders.clone());
     let answer_timeout = Duration::from_millis(settings.orders.answer_timeout_ms);
 
-    service.tasks.spawn("admission", admission.clone().run(db.clone(), stop.clone()));
+    let outages =
+        Outages::new(&settings.kafka, [peer_groups, vec![settings.consumer.group.clone()]].concat());
+    service.tasks.spawn("admission", admission.clone().run(db.clone(), outages, stop.clone()));
     let watched = WatchedOrders::default();
     let watch_interval = Duration::from_millis(settings.grpc.watch_interval_ms.get());
     service.tasks.spawn("watched orders", watched.clone().run(db.clone(), watch_interval, stop.clone()));
@@ -134,7 +136,8 @@ async fn start_background(
     let recovery = recovery::Service::new(Handler::NAME, &db, &kafka, &consumer, &topic);
     let restore_check = Monitor::new(recovery.clone(), mode);
     let rebuilder = Rebuilder { topic: topic.clone(), answer_timeout };
-    service.tasks.spawn("restore check", restore_check.clone().run(rebuilder, stop.clone()));
+    let check = restore_check.clone().run_with_isolation(rebuilder, service.isolates_failures, stop.clone());
+    service.tasks.spawn("restore check", check);
 
     let interval = Duration::from_millis(settings.orders.sweep_interval_ms.get());
     let sweeper =

@@ -103,11 +103,13 @@ pub struct AllSettings {
     /// an overdue order is cancelled when it reaches this age.
     pub max_wait_ms: u64,
     /// `orders.max_backlog_ms`: new orders are refused if finishing the open orders would take longer than this. The
-    /// limit applies only while events are flowing between the services.
+    /// limit does not apply during an outage.
     pub max_backlog_ms: u64,
     /// `orders.max_open`: new orders are refused once this many orders are pending or confirmed, even during an outage.
     pub max_open: u64,
-    /// `consumer.isolate_failures`: whether an event that fails alone, as in a trigger, becomes a dead letter.
+    /// `orders.peer_groups`: the consumer groups of the other services. A group without members is an outage.
+    pub peer_groups: Vec<String>,
+    /// `consumer.isolate_failures`: whether other orders go on while an event fails alone, as in a trigger.
     pub isolate_failures: bool,
     /// The `[auth]` and `[tls]` tables.
     pub security: auth::Options,
@@ -121,6 +123,11 @@ pub struct AllSettings {
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
     let Config { base: mut all, security, isolate_failures } =
         Config::<serde_json::Value>::load(include_str!("../config/default.toml"), file)?;
+    let peer_groups = all["orders"].as_object_mut().and_then(|orders| orders.remove("peer_groups"));
+    let peer_groups = serde_json::from_value(peer_groups.unwrap_or_default()).map_err(|_| {
+        settings::Error::Invalid(vec!["`orders.peer_groups` must be a list of names".to_owned()])
+    })?;
+
     let mut take = |key, least| {
         let value = all["orders"].as_object_mut().and_then(|orders| orders.remove(key)?.as_u64());
         value.filter(|value| *value >= least).ok_or_else(|| {
@@ -131,6 +138,7 @@ pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
         max_wait_ms: take("max_wait_ms", 0)?,
         max_backlog_ms: take("max_backlog_ms", 0)?,
         max_open: take("max_open", 1)?,
+        peer_groups,
         isolate_failures,
         security,
         base: serde_path_to_error::deserialize(all)?,

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{app::expire_unless_stalled, store::pipeline::record_flowing};
 
-const PEERS: [&str; 2] = ["inventory-service", "payment-service"];
+pub(crate) const PEERS: [&str; 2] = ["inventory-service", "payment-service"];
 const PROBE_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Sweeper {

@@ -40,7 +40,8 @@ pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> R
     let subscription =
         Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
     service.consume(subscription, restore_check.clone(), Handler { new_calls: new_calls.clone() }).await?;
-    service.tasks.spawn("restore check", restore_check.clone().run(Rebuilder, stop.clone()));
+    let check = restore_check.clone().run_with_isolation(Rebuilder, config.isolate_failures, stop.clone());
+    service.tasks.spawn("restore check", check);
 
     let worker = Worker {
         db: db.clone(),

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use events::Place;
+use database::internal::is_event_error;
+use events::{Envelope, Event, Place};
 use inbox::{Accepted, Arrival};
 use messaging::{ApplyError, DeadLetter, DeadLetters, Delivery, Group, Offsets, RangeReader, Received};
-use sea_orm::{DatabaseTransaction, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, TransactionTrait};
 
 use super::{
-    Rebuild,
+    Isolation, Rebuild,
     checkpoint::inherited_dead_letter_offsets,
+    deferred::Deferred,
     store::{self, State, record_finding},
 };
 use crate::{Error, Service};
@@ -33,10 +35,20 @@ impl RecordId {
 /// A topic with more dead letters than this is replayed in several passes, which limits the memory.
 const DEAD_LETTERS_PER_PASS: usize = 50_000;
 
-pub(super) struct Check<'a, R> {
+enum Replayed {
+    Applied,
+    /// No record was applied, because one is invalid.
+    Invalid(String),
+    /// No record was applied, because of an error that may heal.
+    Failing(String),
+}
+
+pub(super) struct Check<'a, R: Rebuild> {
     pub(super) service: &'a Service,
     pub(super) group: &'a Group,
     pub(super) rebuild: &'a R,
+    /// `None` unless the consumer isolates failures.
+    pub(super) isolation: Option<Isolation<R>>,
     pub(super) state: &'a State,
     /// Whether to replay the input topics to their end. If false, the replay stops at the group's committed offsets.
     pub(super) replay_to_end: bool,
@@ -59,6 +71,7 @@ impl<R: Rebuild> Check<'_, R> {
 
         let committed = committed.zip(&ends, i64::min).zip(&starts, i64::max);
         let to = if self.replay_to_end { &ends } else { &committed };
+        let mut deferred = Deferred::default();
         for topic in &consumer.topics {
             let mut from = to.zip(&from, |_, first| first);
             loop {
@@ -68,7 +81,8 @@ impl<R: Rebuild> Check<'_, R> {
                 let pass_end = to.zip(to, |end, _| end.min(limit));
                 let mut input = RangeReader::new(kafka, topic, &from, &pass_end);
                 while let Some(records) = input.next_batch().await? {
-                    database::with_timeout(self.replay(records, &dead_letters, &committed)).await?;
+                    database::with_timeout(self.replay(records, &dead_letters, &committed, &mut deferred))
+                        .await?;
                 }
                 if pass_end == *to {
                     break;
@@ -76,6 +90,8 @@ impl<R: Rebuild> Check<'_, R> {
                 from = from.zip(to, |first, _| first.max(limit));
             }
         }
+        deferred.confirm_unconsumed(self.group, consumer).await?;
+
         let dead_letters =
             inherited_dead_letter_offsets(self.service, self.state.checkpoint.as_ref(), &committed);
         let checkpoint = ends.iter().chain(committed.iter()).chain(dead_letters.iter()).collect();
@@ -185,45 +201,75 @@ impl<R: Rebuild> Check<'_, R> {
         mut records: Vec<Received>,
         dead_letters: &BTreeSet<RecordId>,
         committed: &Offsets,
+        deferred: &mut Deferred,
     ) -> Result<(), Error> {
         let tx = self.begin_step().await?;
         // Skip the records that were dead-lettered, even if they could be applied now. Only an operator may decide to
-        // process them again, by redriving them.
-        let is_dead = |record: &Received| dead_letters.contains(&RecordId::new(&record.place(), record));
+        // process them again, by redriving them. The consumer does read an unconsumed one again, and may have applied
+        // it before the restore. Its outside effect must then be looked up.
+        let is_dead = |record: &Received| {
+            dead_letters.contains(&RecordId::new(&record.place(), record))
+                && (is_consumed(record, committed) || !R::HAS_OUTSIDE_EFFECTS)
+        };
         for record in &records {
             if is_dead(record) {
                 self.block_aggregate(&tx, record).await?;
             }
         }
-        records.retain(|record| !is_dead(record));
+        records.retain(|record| !is_dead(record) && !deferred.has_key_of(record));
 
-        if self.try_apply(&tx, &records, committed).await?.is_some() {
+        if !matches!(self.try_apply(&tx, &records, committed).await?, Replayed::Applied) {
             for record in &records {
-                let Some(reason) = self.try_apply(&tx, std::slice::from_ref(record), committed).await? else {
-                    continue;
-                };
-                self.block_aggregate(&tx, record).await?;
-                // Report the record in `brewctl reconcile` only if the consumer group has committed an offset past it.
-                // Otherwise the consumer will still read the record and dead-letter it.
-                if record.offset < committed.get(&record.topic, record.partition) {
-                    let finding = format!("cannot replay the record: {}", reason.escape_debug());
-                    record_finding(&tx, &record.place().to_string(), &finding).await?;
+                if !deferred.has_key_of(record) {
+                    self.replay_alone(&tx, record, committed, deferred).await?;
                 }
             }
         }
         Ok(tx.commit().await?)
     }
 
-    /// Applies all of `records`. If one is invalid, applies none and returns the reason.
+    async fn replay_alone(
+        &self,
+        tx: &DatabaseTransaction,
+        record: &Received,
+        committed: &Offsets,
+        deferred: &mut Deferred,
+    ) -> Result<(), Error> {
+        let is_consumed = is_consumed(record, committed);
+
+        match self.try_apply(tx, std::slice::from_ref(record), committed).await? {
+            Replayed::Applied => Ok(()),
+            Replayed::Invalid(reason) => {
+                self.block_aggregate(tx, record).await?;
+                if is_consumed {
+                    let finding = format!("cannot replay the record: {}", reason.escape_debug());
+                    record_finding(tx, &record.place().to_string(), &finding).await?;
+                }
+                Ok(())
+            }
+            // Only a replay looks up an outside effect before it repeats it, so the consumer could charge twice.
+            Replayed::Failing(reason) if is_consumed || R::HAS_OUTSIDE_EFFECTS => {
+                let key = record.aggregate().unwrap_or_default();
+                let message = format!("cannot replay {} with the key {key:?}: {reason}", record.place());
+                Err(ApplyError::Unavailable(message).into())
+            }
+            Replayed::Failing(_) => {
+                deferred.insert(record);
+                Ok(())
+            }
+        }
+    }
+
+    /// Applies all of `records`, or none.
     async fn try_apply(
         &self,
         tx: &DatabaseTransaction,
         records: &[Received],
         committed: &Offsets,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Replayed, Error> {
         let deliveries: Vec<Delivery> = match records.iter().map(Delivery::decode).collect() {
             Ok(deliveries) => deliveries,
-            Err(error) => return Ok(Some(error.to_string())),
+            Err(error) => return Ok(Replayed::Invalid(error.to_string())),
         };
         let blocks = self.service.consumer.dead_letter_aggregates_wait;
         let arrivals: Vec<_> =
@@ -232,7 +278,7 @@ impl<R: Rebuild> Check<'_, R> {
         let accepted = inbox::accept(&savepoint, self.service.name, &arrivals).await?;
         let (mut events, mut blocked, mut consumed_before) = (Vec::new(), Vec::new(), false);
         for ((record, delivery), accepted) in records.iter().zip(&deliveries).zip(accepted) {
-            let consumed = record.offset < committed.get(&record.topic, record.partition);
+            let consumed = is_consumed(record, committed);
             if accepted == Accepted::New {
                 events.push((&delivery.envelope, &delivery.event));
                 consumed_before |= consumed;
@@ -240,14 +286,13 @@ impl<R: Rebuild> Check<'_, R> {
                 blocked.push((record, reason));
             }
         }
-        match self.rebuild.replay(&savepoint, &events).await.map_err(Into::into) {
-            Ok(()) => savepoint.commit().await?,
-            Err(ApplyError::Data(reason)) => {
-                savepoint.rollback().await?;
-                return Ok(Some(reason));
-            }
-            Err(error) => return Err(error.into()),
+        let replayed = self.run_handler(&savepoint, &events).await?;
+        if !matches!(replayed, Replayed::Applied) {
+            savepoint.rollback().await?;
+            return Ok(replayed);
         }
+        savepoint.commit().await?;
+
         // Dead-letter the records in `blocked`. Each belongs to an aggregate that an earlier dead letter blocks, and
         // lies below the consumer group's committed offset. The consumer will not read such a record again, so it will
         // not dead-letter the record itself. An operator needs the dead letter to unblock the aggregate.
@@ -255,7 +300,37 @@ impl<R: Rebuild> Check<'_, R> {
         if consumed_before {
             store::note_data_lost(tx).await?;
         }
-        Ok(None)
+        Ok(Replayed::Applied)
+    }
+
+    async fn run_handler(
+        &self,
+        savepoint: &DatabaseTransaction,
+        events: &[(&Envelope, &Event)],
+    ) -> Result<Replayed, Error> {
+        if let Err(error) = self.rebuild.replay(savepoint, events).await {
+            let would_wait = self.isolation.and_then(|find| find(&error)).is_some_and(may_heal);
+            return match error.into() {
+                ApplyError::Data(reason) | ApplyError::Unavailable(reason) if would_wait => {
+                    Ok(Replayed::Failing(reason))
+                }
+                ApplyError::Data(reason) => Ok(Replayed::Invalid(reason)),
+                other => Err(other.into()),
+            };
+        }
+        if self.isolation.is_none() {
+            return Ok(Replayed::Applied);
+        }
+
+        // A deferred trigger would otherwise fail the commit, which names no record.
+        match savepoint
+            .execute_unprepared("set constraints all immediate; set constraints all deferred")
+            .await
+        {
+            Ok(_) => Ok(Replayed::Applied),
+            Err(error) if may_heal(&error) => Ok(Replayed::Failing(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Blocks the later records of `record`'s aggregate. Does nothing if `dead_letter_aggregates_wait` is false, or if
@@ -294,6 +369,16 @@ impl<R: Rebuild> Check<'_, R> {
         }
         Ok(())
     }
+}
+
+/// The consumer will still read any other record, and decide about it.
+fn is_consumed(record: &Received, committed: &Offsets) -> bool {
+    record.offset < committed.get(&record.topic, record.partition)
+}
+
+/// Whether the shop's consumers let an event wait after `error`.
+fn may_heal(error: &DbErr) -> bool {
+    is_event_error(error) || database::failure(error) == database::Failure::Data
 }
 
 /// Replaces each offset that is beyond its partition's end with 0, because that topic was deleted and created again.

@@ -24,6 +24,7 @@
 
 mod check;
 mod checkpoint;
+mod deferred;
 mod store;
 
 use std::time::Duration;
@@ -86,6 +87,9 @@ pub trait Rebuild: Send + Sync {
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
+/// Finds the database error in a service's error, which decides whether the consumer would let the event wait.
+type Isolation<R> = fn(&<R as Rebuild>::Error) -> Option<&DbErr>;
+
 /// Runs the restore check after every restart or restore of the database. Between checks, it advances the checkpoint,
 /// which holds the Kafka offsets at which the next check starts reading.
 #[derive(Clone)]
@@ -114,11 +118,32 @@ impl Monitor {
     /// # Errors
     /// Returns an error if the Kafka client settings are invalid.
     pub async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
+        self.monitor(rebuild, None, shutdown).await
+    }
+
+    /// Runs as [`Self::run`] does, for a service with the setting `consumer.isolate_failures`.
+    #[doc(hidden)]
+    pub async fn run_with_isolation<R: Rebuild<Error: std::error::Error + 'static>>(
+        self,
+        rebuild: R,
+        isolates_failures: bool,
+        shutdown: CancellationToken,
+    ) -> Result<(), Error> {
+        let isolation: Isolation<R> = |error| database::internal::database_error(error);
+        self.monitor(rebuild, isolates_failures.then_some(isolation), shutdown).await
+    }
+
+    async fn monitor<R: Rebuild>(
+        self,
+        rebuild: R,
+        isolation: Option<Isolation<R>>,
+        shutdown: CancellationToken,
+    ) -> Result<(), Error> {
         let group = Group::new(&self.service.kafka, &self.service.consumer.group)?;
         let (mut checkpoints, mut checkpoint_due) = (Checkpoints::default(), Instant::now());
         let monitor = async {
             loop {
-                match self.poll(&group, &rebuild, &mut checkpoints, &mut checkpoint_due).await {
+                match self.poll(&group, &rebuild, isolation, &mut checkpoints, &mut checkpoint_due).await {
                     Ok(()) | Err(Error::Superseded) => {}
                     Err(error) => tracing::warn!(
                         error = telemetry::chain(&error),
@@ -136,6 +161,7 @@ impl Monitor {
         &self,
         group: &Group,
         rebuild: &R,
+        isolation: Option<Isolation<R>>,
         checkpoints: &mut Checkpoints,
         checkpoint_due: &mut Instant,
     ) -> Result<(), Error> {
@@ -154,7 +180,7 @@ impl Monitor {
             let is_new =
                 state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
             let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
-            check::Check { service, group, rebuild, state: &state, replay_to_end }.run().await?;
+            check::Check { service, group, rebuild, isolation, state: &state, replay_to_end }.run().await?;
         }
         self.has_passed.send_replace(true);
 

@@ -8,7 +8,8 @@ use shop_service::internal::statement;
 const CENSUS: &str = "
     select count(*) as open,
            coalesce(sum(hashint8(id)) filter (where status = 'confirmed'), 0) as confirmed_checksum,
-           count(*) filter (where created_at > now() - interval '1 minute') as recent,
+           count(*) filter (where created_at > (select greatest(max(flowing_at), now() - interval '1 hour')
+                                                  from pipeline_probe) - interval '1 minute') as backlog,
            count(*) filter (where id <= $1) as still_open,
            coalesce(max(id), 0) as newest_id
       from (select id, status, created_at from orders where status = 'pending'
@@ -21,9 +22,9 @@ pub(crate) struct Census {
     /// A checksum of the confirmed orders' ids. It changes when an order enters or leaves the status `confirmed`. A
     /// changed checksum shows that events are flowing between the services.
     pub(crate) confirmed_checksum: i64,
-    /// The number of open orders that were created in the last minute. Only these count as backlog, because older
-    /// orders may be waiting for an operator and do not delay new orders.
-    pub(crate) recent: i64,
+    /// The open orders that can delay new ones. An order that was over a minute old when events last passed through all
+    /// services waits for an operator or for the provider instead. One hour is the limit, in case no probe passes.
+    pub(crate) backlog: i64,
     /// The number of orders that were open at the previous count and are still open.
     pub(crate) still_open: i64,
     pub(crate) newest_id: i64,

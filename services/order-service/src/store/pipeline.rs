@@ -1,5 +1,5 @@
 //! Table `pipeline_probe`, which records when `sweeper.rs` last confirmed that events flow through the pipeline. The
-//! pipeline consists of all services, their outboxes and Kafka.
+//! pipeline consists of all services, their outboxes and Kafka. Also reads the state of the service's own outbox.
 
 use std::time::Duration;
 
@@ -40,4 +40,12 @@ pub(crate) async fn record_flowing(db: &DatabaseConnection, max_wait: Duration) 
 pub(crate) async fn stall_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     let sql = "select extract(epoch from now() - flowing_at)::float8 from pipeline_probe";
     db.query_one_raw(statement(sql, [])).await?.map_or(Ok(0.0), |row| row.try_get_by_index(0))
+}
+
+/// Whether the service's outbox is paused, or no publisher has announced itself for ten seconds.
+pub(crate) async fn is_outbox_stopped(db: &DatabaseConnection) -> Result<bool, DbErr> {
+    let sql = "
+        select where exists (select from outbox_control where paused_at is not null)
+                  or not exists (select from outbox_replicas where seen_at > now() - interval '10 seconds')";
+    Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
 }

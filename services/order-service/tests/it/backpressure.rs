@@ -1,8 +1,10 @@
 //! Tests how `PlaceOrder` behaves when many orders are open. The tests run without the pipeline (Kafka and the other
-//! services). They simulate it by updating orders with SQL. The pipeline counts as stalled while no order makes
-//! progress.
+//! services). They simulate it by updating orders with SQL. No publisher runs, which is an outage while no
+//! order is confirmed.
 
-use testkit::until;
+use std::time::Duration;
+
+use testkit::{until, within};
 use tonic::Code;
 
 use crate::fixture::{Shop, order};
@@ -26,29 +28,39 @@ async fn new_orders_are_rejected_while_too_many_orders_are_open() {
     until("an order to be accepted", async || place().await.ok()).await;
 }
 
-/// With 5,000 open orders, a new order is rejected while the pipeline is running, but accepted while it is stalled.
 #[tokio::test]
-async fn backlog_limit_applies_only_while_orders_are_making_progress() {
+async fn backlog_limit_ignores_old_orders_and_ends_with_an_outage() {
     let shop = Shop::open().await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     let client = shop.database.client().await;
-    let backlog = "
-        insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint)
-        select 'ada', 'pending', 1, 'EUR', 1, n, '' from generate_series(1, 5000) n";
-    client.batch_execute(backlog).await.unwrap();
-    for _ in 0..150 {
+    let stuck_orders = "
+        insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint,
+                            created_at)
+        select 'ada', 'pending', 1, 'EUR', 1, n, '', now() - interval '10 minutes' from generate_series(1, 5000) n;
+        update pipeline_probe set flowing_at = now()";
+    let confirm_one = "
+        update orders set status = 'confirmed' where id = (select min(id) from orders where status = 'pending')";
+
+    client.batch_execute(stuck_orders).await.unwrap();
+    for _ in 0..250 {
+        client.batch_execute(confirm_one).await.unwrap();
         place().await.unwrap();
     }
 
-    let confirm_one = "
-        update orders set status = 'confirmed' where id = (select min(id) from orders where status = 'pending')";
+    // No event has passed since those orders were placed, so they are queued.
+    client
+        .batch_execute("update pipeline_probe set flowing_at = now() - interval '10 minutes'")
+        .await
+        .unwrap();
     let status = until("a rejection", async || {
         client.batch_execute(confirm_one).await.unwrap();
         place().await.err()
     })
     .await;
     assert_eq!(status.code(), Code::ResourceExhausted);
-    until("the stall to be detected", async || place().await.ok()).await;
+
+    let two_in_a_row = async || place().await.and(place().await).ok();
+    within(Duration::from_secs(30), "the outage to be reported", two_in_a_row).await;
 }
 
 #[tokio::test]
