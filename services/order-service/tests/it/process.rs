@@ -89,9 +89,10 @@ async fn await_schema_command_exits_once_another_process_has_applied_the_migrati
     let client = database.client().await;
     let other_sessions =
         "select 1 from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()";
-    until("await-schema to connect", async || client.query_opt(other_sessions, &[]).await.unwrap()).await;
+    let first = format!("{other_sessions} limit 1");
+    until("await-schema to connect", async || client.query_opt(&first, &[]).await.unwrap()).await;
     let other = Service::start(PROGRAM, &["await-schema"], &settings);
-    let both = format!("{other_sessions} offset 1");
+    let both = format!("{other_sessions} offset 1 limit 1");
     until("the second await-schema to connect", async || client.query_opt(&both, &[]).await.unwrap()).await;
     other.signal(Signal::SIGTERM);
     assert_eq!(other.ended().await.code(), Some(143), "await-schema exits on SIGTERM without a drain");
