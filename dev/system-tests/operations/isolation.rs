@@ -49,12 +49,10 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
     shop.await_count(PAYMENTS, "payments where status = 'captured'", 12).await;
     shop.brew("order cancel order-2").await;
 
-    // Later successes of both event types show that the handlers work.
     shop.customers.load(10, SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 20).await;
-    shop.customers.place("latte", "tok_declined").await;
-    inventory.await_value(DEAD_LETTERS, 2).await;
-    payments.await_value(DEAD_LETTERS, 1).await;
+    shop.customers.keep_ordering(inventory.await_value(DEAD_LETTERS, 2)).await;
+    shop.customers.keep_ordering(payments.await_value(DEAD_LETTERS, 1)).await;
 
     let status = shop.brew(&format!("inbox status --url {}", shop.database(INVENTORY).url)).await;
     assert!(status.contains("brewctl dlq list --of inventory-service"), "{status}");
@@ -64,7 +62,7 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
     shop.fix(INVENTORY).await;
     shop.fix(PAYMENTS).await;
     shop.brew("dlq redrive --all").await;
-    shop.await_count(ORDERS, COMPLETED, 21).await;
+    shop.await_count(ORDERS, "orders where id = 1 and status = 'completed'", 1).await;
     shop.await_count(PAYMENTS, "payments where status = 'refunded'", 1).await;
     shop.brew("verify --wait 60s").await;
 }
@@ -85,12 +83,13 @@ async fn failing_burst_and_its_redrive_hold_up_no_other_order() {
     shop.customers.load(12, 6 * SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 13).await;
     assert_eq!(shop.dead_letters(INVENTORY).await, 0, "the lattes waited for the mochas' dead letters");
-    await_dead_letters(&shop, 30).await;
+    shop.customers.keep_ordering(await_dead_letters(&shop, 30)).await;
 
     shop.start(INVENTORY, &[]).await;
     shop.brew("dlq redrive --all").await;
+    let earlier_orders = shop.count(ORDERS, "orders").await;
     shop.customers.load(12, SECOND).await;
-    shop.await_count(ORDERS, COMPLETED, 25).await;
+    shop.await_count(ORDERS, &format!("{COMPLETED} and id > {earlier_orders}"), 12).await;
     await_dead_letters(&shop, 60).await;
 
     shop.fix(INVENTORY).await;

@@ -292,6 +292,21 @@ impl Customers {
         accepted
     }
 
+    /// Places a valid and a declined order each second, until `wait` ends. A failing event becomes a dead letter only
+    /// after a later success of its type, and a rebalance restarts its wait.
+    pub async fn keep_ordering<T>(&self, wait: impl Future<Output = T>) -> T {
+        let ordering = async {
+            loop {
+                self.place("latte", "tok_declined").await;
+                self.load(1, Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            result = wait => result,
+            never = ordering => never,
+        }
+    }
+
     /// Places `orders` valid orders, evenly spread over `duration`.
     pub async fn load(&self, orders: u32, duration: Duration) -> Vec<String> {
         let mut pace = tokio::time::interval(duration / orders);
