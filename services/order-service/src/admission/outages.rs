@@ -57,7 +57,12 @@ impl Outages {
         }
 
         if self.client.is_none() {
-            self.client = Group::new(&self.kafka, "brew-reader").ok();
+            match Group::new(&self.kafka, "brew-reader") {
+                Ok(client) => self.client = Some(client),
+                Err(error) => {
+                    tracing::warn!(error = telemetry::chain(&error), "cannot check Kafka for an outage")
+                }
+            }
         }
         let client = self.client.as_ref()?;
         for group in &self.groups {
