@@ -354,25 +354,28 @@ impl Source {
         batch: &[Verbatim],
         waiting: &Waiting,
     ) -> Vec<Step> {
-        let mut steps = self.steps_to(&waiting.offsets_past(part.iter().copied()), batch, waiting);
-        steps.iter_mut().for_each(|step| self.stop_at_held_offset(step, part, waiting));
-        steps
+        self.steps_to(&waiting.offsets_past(part.iter().copied()), part, batch, waiting)
     }
 
     /// Returns the steps that pass `batch`, once each of its records is settled or waits.
     pub(super) fn steps_past(&self, batch: &[Verbatim], waiting: &Waiting) -> Vec<Step> {
-        let mut steps = self.steps_to(&waiting.offsets_past(batch), batch, waiting);
-        steps.iter_mut().for_each(|step| self.stop_at_held_offset(step, &[], waiting));
-        steps
+        self.steps_to(&waiting.offsets_past(batch), &[], batch, waiting)
     }
 
-    fn steps_to(&self, next_offsets: &Offsets, batch: &[Verbatim], waiting: &Waiting) -> Vec<Step> {
-        let mut steps = self.expected().steps_to(next_offsets);
+    fn steps_to(
+        &self,
+        next: &Offsets,
+        applied: &[&Verbatim],
+        batch: &[Verbatim],
+        waiting: &Waiting,
+    ) -> Vec<Step> {
+        let mut steps = self.expected().steps_to(next);
         for step in &mut steps {
             if !self.expected().is_reset(&step.topic, step.partition) {
                 let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
                 step.gap = step.find_gap(log_start, waiting.read_offset(&step.topic, step.partition), batch);
             }
+            self.stop_at_held_offset(step, applied, waiting);
         }
         steps
     }
@@ -426,7 +429,6 @@ impl Source {
     /// Those offsets lack [`METADATA`], so this commits them again. librdkafka commits only offsets that have changed.
     /// On an idle partition the metadata would stay missing, and the next member would not notice a restore.
     pub(super) async fn track_checked(&mut self, steps: &[Step]) {
-        self.stamped(steps);
         let untracked = steps.iter().filter(|step| self.expected().is_untracked(&step.topic, step.partition));
         let offsets = untracked.map(|step| (step.topic.as_str(), step.partition, step.to)).collect();
         match self.commit(offsets).await {
@@ -436,7 +438,9 @@ impl Source {
                 self.store_steps(steps);
             }
             Err(error) => {
-                tracing::warn!(error = telemetry::chain(&error), "the next offset check will commit again")
+                // The database has committed the stamps all the same.
+                self.stamped(steps);
+                tracing::warn!(error = telemetry::chain(&error), "the next offset check will commit again");
             }
         }
         // A slow commit must not make the next check due at once, or no records would be read.
