@@ -1,10 +1,13 @@
 //! A circuit breaker and an adaptive concurrency limit for provider calls.
 //!
 //! A response is **definite** if it shows whether the provider performed the operation. The concurrency limit grows by
-//! one with each definite response, up to `gateway.workers`. It shrinks by a quarter with each call that times out or
-//! gets an inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an overloaded
-//! provider gets few. After `circuit_failures` consecutive calls without a definite response, the circuit opens. It
-//! then admits one trial call every `circuit_open_ms`, until a call gets a definite response.
+//! one with each definite response, up to `gateway.workers`. While calls queue at the provider, it shrinks by one
+//! instead, so that they stay well within their timeout. It shrinks by a quarter with each call that times out or gets
+//! an inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an overloaded
+//! provider gets few.
+//!
+//! After `circuit_failures` consecutive calls without a definite response, the circuit opens. It then admits one trial
+//! call every `circuit_open_ms`, until a call gets a definite response.
 
 use std::time::Duration;
 
@@ -19,7 +22,12 @@ pub(crate) struct Circuit {
     max_concurrency: usize,
     max_failures: u32,
     open_for: Duration,
+    timeout: Duration,
     concurrency: usize,
+    /// A moving average over the answered calls.
+    latency: Option<Duration>,
+    /// The lowest average since the concurrency limit was last at its minimum.
+    unloaded_latency: Duration,
     failures: u32,
     /// When the next trial call may start. It is `None` while the circuit is closed.
     next_trial: Option<Instant>,
@@ -32,7 +40,10 @@ impl Circuit {
             max_concurrency,
             max_failures: settings.circuit_failures,
             open_for: Duration::from_millis(settings.circuit_open_ms),
+            timeout: Duration::from_millis(settings.timeout_ms),
             concurrency: MIN_CONCURRENCY.min(max_concurrency),
+            latency: None,
+            unloaded_latency: Duration::ZERO,
             failures: 0,
             next_trial: None,
         }
@@ -52,9 +63,22 @@ impl Circuit {
         self.next_trial.is_some()
     }
 
+    pub(crate) fn record_latency(&mut self, took: Duration) {
+        let latency = self.latency.map_or(took, |average| (7 * average + took) / 8);
+        self.latency = Some(latency);
+        if latency < self.unloaded_latency || self.concurrency <= MIN_CONCURRENCY {
+            self.unloaded_latency = latency;
+        }
+    }
+
     pub(crate) fn record_answer(&mut self) {
-        (self.failures, self.next_trial) = (0, None);
-        self.concurrency = (self.concurrency + 1).min(self.max_concurrency);
+        self.failures = 0;
+        self.next_trial = None;
+
+        // The limit doubles with each round of calls, so it must stop growing long before the timeout.
+        let is_queueing = self.latency > Some((self.timeout / 4).max(2 * self.unloaded_latency));
+        let concurrency = if is_queueing { self.concurrency - 1 } else { self.concurrency + 1 };
+        self.concurrency = concurrency.max(MIN_CONCURRENCY).min(self.max_concurrency);
     }
 
     pub(crate) fn record_failure(&mut self) {
@@ -97,6 +121,32 @@ mod tests {
         assert_eq!(circuit.admit(0), None);
         circuit.record_answer();
         assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));
+    }
+
+    /// Answers rounds of calls. Returns the longest latency and the last limit.
+    fn simulate(latency_ms: impl Fn(usize) -> usize) -> (usize, usize) {
+        let mut circuit = circuit(512);
+        let mut longest_ms = 0;
+        for _ in 0..50 {
+            let calls = circuit.concurrency;
+            longest_ms = longest_ms.max(latency_ms(calls));
+            for _ in 0..calls {
+                circuit.record_latency(Duration::from_millis(latency_ms(calls) as u64));
+                circuit.record_answer();
+            }
+        }
+        (longest_ms, circuit.concurrency)
+    }
+
+    #[test]
+    fn overloaded_provider_gets_too_few_calls_to_time_out() {
+        let (longest_ms, _) = simulate(|calls| 10 * calls);
+        assert!(longest_ms < 2000, "{longest_ms}");
+    }
+
+    #[test]
+    fn slow_provider_with_spare_capacity_gets_all_workers() {
+        assert_eq!(simulate(|_| 2000), (2000, 512));
     }
 
     #[test]

@@ -124,9 +124,27 @@ impl Worker {
         let due = with_timeout(calls::lease_due(Fence::Required, &self.db, pick, lease, limit)).await?;
         let more_due = due.len() == limit;
         for leased in due {
-            in_flight.spawn(execute_call(self.gateway.clone(), leased));
+            in_flight.spawn(self.clone().execute_call(leased));
         }
         Ok(more_due)
+    }
+
+    async fn execute_call(self, leased: Leased) -> (Call, Answer) {
+        let span = spans::step("call provider");
+        telemetry::context::set_parent(&span, &leased.call.trace);
+        let began = Instant::now();
+        let answer = self.gateway.execute(&leased).instrument(span).await;
+        let took = began.elapsed();
+
+        if matches!(answer, Answer::Settled(_)) {
+            self.circuit().record_latency(took);
+        }
+        let labels = [
+            KeyValue::new("operation", leased.call.operation.as_str()),
+            KeyValue::new("outcome", answer.outcome()),
+        ];
+        CALLS.record(took.as_secs_f64(), &labels);
+        (leased.call, answer)
     }
 
     /// Stores a batch of responses. If a response cannot be stored, its provider call is sent again when the lease
@@ -223,19 +241,6 @@ impl Worker {
             .nth(tries - 1)
             .unwrap_or_default()
     }
-}
-
-async fn execute_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
-    let span = spans::step("call provider");
-    telemetry::context::set_parent(&span, &leased.call.trace);
-    let began = Instant::now();
-    let answer = gateway.execute(&leased).instrument(span).await;
-    let labels = [
-        KeyValue::new("operation", leased.call.operation.as_str()),
-        KeyValue::new("outcome", answer.outcome()),
-    ];
-    CALLS.record(began.elapsed().as_secs_f64(), &labels);
-    (leased.call, answer)
 }
 
 /// Collects responses so that one transaction can store them. Waits `GATHER_PER_CALL` for each call in flight, but at
