@@ -12,7 +12,7 @@ use crate::{
 /// A redrive adds this to `max_message_bytes`, to leave room for librdkafka's overhead per record.
 const FRAMING_BYTES: usize = 2048;
 
-/// A dead letter has the original record's headers, followed by these headers in this order.
+/// A dead letter has the original record's headers, and these. [`DeadLetter::read`] moves them to the end.
 const ADDED_HEADERS: [&str; 4] =
     [header::DEAD_REASON, header::DEAD_AT, header::DEAD_ORIGIN, header::DEAD_CONSUMER];
 
@@ -35,14 +35,16 @@ pub struct DeadLetter {
 }
 
 impl DeadLetter {
-    /// Parses a record of a dead-letter topic. Returns `None` if it lacks Brew's dead-letter headers.
+    /// Parses a record of a dead-letter topic. Returns `None` if it lacks one of Brew's dead-letter headers.
     #[must_use]
-    pub fn read(received: Received) -> Option<Self> {
-        let (original, added) =
-            received.headers.split_at_checked(received.headers.len().checked_sub(ADDED_HEADERS.len())?)?;
-        if !added.iter().map(|(name, _)| name.as_str()).eq(ADDED_HEADERS) {
-            return None;
+    pub fn read(mut received: Received) -> Option<Self> {
+        // The original record can have headers of these names too, so the last one counts.
+        for wanted in ADDED_HEADERS {
+            let position = received.headers.iter().rposition(|(name, _)| name == wanted)?;
+            received.headers[position..].rotate_left(1);
         }
+
+        let (original, added) = received.headers.split_at(received.headers.len() - ADDED_HEADERS.len());
         let text =
             |index: usize| added.get(index).map(|(_, value)| String::from_utf8_lossy(value).into_owned());
         let (reason, at, consumer) = (text(0)?, text(1)?, text(3)?);

@@ -60,10 +60,15 @@ impl Omissions {
         }
     }
 
+    /// An omission applies only if it fits the header, because reading a dead letter can move its headers.
     fn raw_headers<'a>(&'a self, headers: &'a [(String, Vec<u8>)]) -> impl Iterator<Item = RawHeader<'a>> {
-        headers.iter().enumerate().map(|(position, (name, value))| RawHeader {
-            name: self.raw_names.get(&position).map_or(name.as_bytes(), Vec::as_slice),
-            value: self.null_headers.binary_search(&position).is_err().then_some(value),
+        headers.iter().enumerate().map(|(position, (name, value))| {
+            let raw_name = self.raw_names.get(&position).filter(|raw| String::from_utf8_lossy(raw) == *name);
+            let is_null = value.is_empty() && self.null_headers.binary_search(&position).is_ok();
+            RawHeader {
+                name: raw_name.map_or(name.as_bytes(), Vec::as_slice),
+                value: (!is_null).then_some(value),
+            }
         })
     }
 }
