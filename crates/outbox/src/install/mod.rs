@@ -36,7 +36,12 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
 /// Returns the script of [`install_sql`] for the schema of `url`. The script decides which schema the URL means.
 #[must_use]
 pub fn install_sql_for_url(migrations: &[Migration], url: &str) -> String {
-    script(migrations, &schema_sql(url))
+    let parsed = url.parse::<ConnectionString>().ok();
+    let home = match parsed.as_ref().and_then(|url| url.get("schema")) {
+        Some(schema) => format!("the schema {schema:?}"),
+        None => "the first schema of the search path, which is usually public".to_owned(),
+    };
+    format!("-- Installs Brew in {home}.\n{}", script(migrations, &schema_sql(url)))
 }
 
 /// Returns an SQL expression for the schema in which `url` installs an outbox.
