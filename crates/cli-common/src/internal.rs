@@ -1,8 +1,41 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
+use std::collections::BTreeMap;
+
+use database::ConnectionString;
+use reqwest::Url;
+
 /// Parses an argument that is a topic's name, or becomes part of one.
 pub fn topic_name(name: &str) -> Result<String, &'static str> {
     events::topic::is_name(name)
         .then(|| name.to_owned())
         .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
+}
+
+/// The variables from which Spring Boot takes its servers. Only one database host over TCP is translated.
+pub fn spring_variables(database_url: &str, brokers: &str) -> BTreeMap<&'static str, String> {
+    let mut variables = BTreeMap::from([("SPRING_KAFKA_BOOTSTRAP_SERVERS", brokers.to_owned())]);
+    let Ok(database) = database_url.parse::<ConnectionString>() else { return variables };
+    let Some(url) = jdbc_url(&database) else { return variables };
+
+    variables.insert("SPRING_DATASOURCE_URL", url);
+    for (name, parameter) in
+        [("SPRING_DATASOURCE_USERNAME", "user"), ("SPRING_DATASOURCE_PASSWORD", "password")]
+    {
+        variables.extend(database.get(parameter).map(|value| (name, value.to_owned())));
+    }
+    variables
+}
+
+fn jdbc_url(database: &ConnectionString) -> Option<String> {
+    let host = database.get("host").filter(|host| !host.contains(['/', ',']))?;
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    let mut url =
+        Url::parse(&format!("postgresql://{host}:{}", database.get("port").unwrap_or("5432"))).ok()?;
+    url.path_segments_mut().ok()?.push(database.get("dbname").unwrap_or_default());
+
+    for name in ["sslmode", "sslrootcert", "sslcert", "sslkey", "options"] {
+        url.query_pairs_mut().extend_pairs(database.get(name).map(|value| (name, value)));
+    }
+    Some(format!("jdbc:{url}"))
 }

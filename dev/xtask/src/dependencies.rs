@@ -14,7 +14,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "auth brew-console cli-common database events lab local-dev messaging operations outbox proto runtime \
          settings telemetry",
     ),
-    ("cli-common", "events handler-protocol inbox messaging operations settings telemetry"),
+    ("cli-common", "database events handler-protocol inbox messaging operations settings telemetry"),
     ("credentials", "telemetry"),
     ("database", "credentials telemetry"),
     ("handler-protocol", "events messaging"),

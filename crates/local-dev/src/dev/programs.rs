@@ -3,6 +3,7 @@
 use std::{ffi::OsString, process::Stdio};
 
 use anyhow::{Context, ensure};
+use cli_common::internal::spring_variables;
 use database::internal::{DEV_URL, plain_url};
 use tokio::process::Command;
 
@@ -95,6 +96,7 @@ impl Programs<'_> {
         command.env("BREW_OUTBOX_URL", url);
         command.env(DEV_URL, url);
         command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
+        command.envs(spring_variables(url, &self.addresses.brokers.value));
         command.env("CONSUMER_NAME", consumer);
         command.env(TOKEN, self.token);
         Some(command)

@@ -9,7 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use cli_common::profile::{Profile, state_root};
+use cli_common::{
+    internal::spring_variables,
+    profile::{Profile, state_root},
+};
 use database::internal::{DEV_URL, plain_url};
 use uuid::Uuid;
 
@@ -131,6 +134,11 @@ impl Workspace {
         for (name, value) in variables {
             if let Some(value) = value {
                 writeln!(file, "export {name}={value}")?;
+            }
+        }
+        if let (Some(url), Some(brokers)) = (&own_url, addresses.brokers.if_own()) {
+            for (name, value) in spring_variables(url, brokers) {
+                writeln!(file, "export {name}='{value}'")?;
             }
         }
         Ok(given_token.unwrap_or(own_token))

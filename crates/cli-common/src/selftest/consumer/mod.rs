@@ -7,6 +7,8 @@
 //! point, so every run kills it at the same place. The first kill happens while the program waits for a table lock. For
 //! the second, the test inserts a conflicting inbox row and does not commit it, so the program's own inbox insert
 //! waits.
+//!
+//! Last, the test cancels the program's statements for a while. Many Kafka clients give up on the record meanwhile.
 
 mod handler;
 mod program;
@@ -21,7 +23,7 @@ use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use super::{Check, show};
-use crate::{interrupt::Interrupt, output::note};
+use crate::{internal::spring_variables, interrupt::Interrupt, output::note};
 use handler::Handler;
 use program::Program;
 use records::{Event, Topic};
@@ -33,6 +35,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 /// interval of five seconds. A consumer that wrongly uses auto-commit therefore commits the offset of an event that it
 /// has not applied, and fails the test.
 const AUTO_COMMIT_WAIT: Duration = Duration::from_secs(6);
+/// How long the program's transactions fail. This outlasts the default retries of the common frameworks.
+const FAULT_DURATION: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const BLOCKED_SESSIONS: &str =
@@ -42,6 +46,8 @@ const TOKEN: &str = "BREW__HANDLER__TOKEN";
 
 const WRONG_KEY: &str = "deduplicate on the header event-id, not on outbox-id";
 const WRONG_SELECTION: &str = "pass every id to inbox_accept_batch, and apply exactly those that it returns";
+const WRONG_ERROR_HANDLING: &str =
+    "after an error, retry the record or write a dead letter, instead of committing its offset";
 const WRONG_TRANSACTION: &str =
     "accept the id and apply the event in one transaction, and commit the offset or answer after it";
 
@@ -122,9 +128,11 @@ pub async fn run_with(
         let topic =
             Topic::create(&kafka, args.topic.as_deref().unwrap_or(&new_name), consumer, &args.payload)
                 .await?;
-        let checks =
-            run(Channel::Kafka(&topic), &[("KAFKA_BROKERS", &kafka.brokers), ("KAFKA_TOPIC", &topic.name)])
-                .await;
+        let spring = spring_variables(&args.url, &kafka.brokers);
+        let mut variables = vec![("KAFKA_BROKERS", kafka.brokers.as_str()), ("KAFKA_TOPIC", &topic.name)];
+        variables.extend(spring.iter().map(|(name, value)| (*name, value.as_str())));
+
+        let checks = run(Channel::Kafka(&topic), &variables).await;
         if args.topic.is_none() {
             topic.delete().await?;
         }
@@ -155,6 +163,12 @@ impl Channel<'_> {
         }
         Ok(())
     }
+}
+
+/// A session whose open transaction blocks the program.
+struct Lock {
+    holder: Client,
+    pid: i32,
 }
 
 /// The reason why the program did not complete a step.
@@ -240,6 +254,9 @@ impl Test<'_> {
             self.once("duplicates are skipped", &[&repeated], "call inbox_accept for each record").await?,
         );
 
+        if let Channel::Kafka(topic) = self.channel {
+            checks.push(self.check_database_fault(topic, table).await?);
+        }
         if let Channel::Http(handler) = self.channel
             && self.args.batch
         {
@@ -250,6 +267,41 @@ impl Test<'_> {
             }
         }
         Ok(checks)
+    }
+
+    async fn check_database_fault(&mut self, topic: &Topic, table: &str) -> anyhow::Result<Check> {
+        let name = "a database fault loses no event";
+        note("testing a database fault ...");
+        let event = Event::new("shop", 14);
+        let lock = match self.block_on(&event, &format!("lock table {table} in exclusive mode")).await? {
+            Ok(lock) => lock,
+            Err(why) => return Ok(Check::new(name, Err(why))),
+        };
+
+        // A consumer may exit after an error, because its supervisor starts it again.
+        self.program.is_supervised = true;
+        let cancel = format!("select pg_cancel_backend(pid) {BLOCKED_SESSIONS}");
+        let until = Instant::now() + FAULT_DURATION;
+        while Instant::now() < until {
+            self.client
+                .query(&cancel, &[&lock.pid])
+                .await
+                .context("failed to cancel the consumer's statement")?;
+            self.program.exit_status()?;
+            sleep(POLL_INTERVAL).await;
+        }
+        lock.holder.batch_execute("rollback").await?;
+
+        if let Err(why) = self.catch_up(15).await? {
+            return Ok(Check::new(name, Err(why)));
+        }
+        if self.effects(&event).await? == 0 && topic.has_dead_letter(&event).await? {
+            return Ok(Check::new(
+                name,
+                Ok("it became a dead letter that `brewctl dlq` can redrive".to_owned()),
+            ));
+        }
+        self.once(name, &[&event], WRONG_ERROR_HANDLING).await
     }
 
     async fn check_mixed_batch(&mut self, handler: &Handler) -> anyhow::Result<Check> {
@@ -327,14 +379,8 @@ impl Test<'_> {
         Ok(None)
     }
 
-    /// Takes a lock by running the SQL in `lock`, and sends `event`. Lets the program block on that lock for the
-    /// duration `wait`, then kills and restarts the program.
-    async fn crash_during(
-        &mut self,
-        event: &Event,
-        lock: &str,
-        wait: Duration,
-    ) -> anyhow::Result<Result<(), Stalled>> {
+    /// Takes a lock by running the SQL in `lock`, sends `event`, and waits until the program blocks on that lock.
+    async fn block_on(&mut self, event: &Event, lock: &str) -> anyhow::Result<Result<Lock, Stalled>> {
         let holder = operations::connect(&self.args.url).await?;
         let pid: i32 = holder.query_one("select pg_backend_pid()", &[]).await?.try_get(0)?;
         let lock = format!("begin; set local lock_timeout = '30s'; {lock}");
@@ -346,9 +392,21 @@ impl Test<'_> {
 
         let blocked = format!("select {BLOCKED_SESSIONS}");
         let is_blocked = async |test: &Self| Ok(!test.client.query(&blocked, &[&pid]).await?.is_empty());
-        if let Err(why) = self.wait_for("write to the locked table", is_blocked).await? {
-            return Ok(Err(why));
-        }
+        Ok(self.wait_for("write to the locked table", is_blocked).await?.map(|()| Lock { holder, pid }))
+    }
+
+    /// Lets the program block on `lock` for the duration `wait`, then kills and restarts the program.
+    async fn crash_during(
+        &mut self,
+        event: &Event,
+        lock: &str,
+        wait: Duration,
+    ) -> anyhow::Result<Result<(), Stalled>> {
+        let Lock { holder, pid } = match self.block_on(event, lock).await? {
+            Ok(lock) => lock,
+            Err(why) => return Ok(Err(why)),
+        };
+
         sleep(wait).await;
         self.program.kill().await?;
         // Terminate the program's blocked Postgres sessions too. Otherwise a statement in autocommit mode would still

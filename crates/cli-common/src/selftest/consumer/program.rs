@@ -14,6 +14,8 @@ use tokio::process::{Child, Command};
 pub(super) struct Program {
     command: Command,
     running: Option<(Child, Pid)>,
+    /// Whether the program is started again when it is found to have exited.
+    pub(super) is_supervised: bool,
 }
 
 impl Program {
@@ -22,7 +24,7 @@ impl Program {
         command.args(words.iter().skip(1)).envs(variables.iter().copied()).process_group(0);
         // Send the program's output to standard error, so that it does not mix with the self-test's report.
         command.stdin(Stdio::null()).stdout(std::io::stderr());
-        Self { command, running: None }
+        Self { command, running: None, is_supervised: false }
     }
 
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
@@ -36,8 +38,14 @@ impl Program {
         Ok(())
     }
 
-    pub(super) fn exit_status(&mut self) -> std::io::Result<Option<ExitStatus>> {
-        self.running.as_mut().map_or(Ok(None), |(child, _)| child.try_wait())
+    pub(super) fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+        let status = self.running.as_mut().map_or(Ok(None), |(child, _)| child.try_wait())?;
+        if status.is_none() || !self.is_supervised {
+            return Ok(status);
+        }
+
+        self.signal_kill();
+        self.start().map(|()| None)
     }
 
     pub(super) async fn kill(&mut self) -> std::io::Result<()> {

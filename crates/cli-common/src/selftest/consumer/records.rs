@@ -115,6 +115,12 @@ impl Topic {
         outcome.why().map_or(Ok(()), |why| Err(anyhow::anyhow!(why))).context("failed to send the records")
     }
 
+    pub(super) async fn has_dead_letter(&self, event: &Event) -> anyhow::Result<bool> {
+        let payload = event.payload(&self.payload);
+        let records = messaging::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?;
+        Ok(records.into_iter().filter_map(DeadLetter::read).any(|letter| letter.received.payload == payload))
+    }
+
     /// Describes what the consumer has done with the unreadable record.
     pub(super) async fn describe_dead_letters(&self) -> anyhow::Result<String> {
         let mut records = messaging::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?.into_iter();
