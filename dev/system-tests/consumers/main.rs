@@ -80,8 +80,49 @@ async fn selftest(
 
 async fn assert_passes(folder: &str, command: &[&str], compression: &str) {
     let checks = selftest(folder, command, compression).await;
-    assert!(checks.len() == 5 && checks.iter().all(|(_, result)| result.is_ok()), "{checks:?}");
+    assert!(checks.len() == 6 && checks.iter().all(|(_, result)| result.is_ok()), "{checks:?}");
     assert!(checks[1].1.as_ref().unwrap().contains("`brewctl dlq` can redrive"), "{checks:?}");
+}
+
+/// The parent comes later, in another partition.
+async fn assert_child_waits_for_its_parent(folder: &str, command: &[&str], compression: &str) {
+    let database = testkit::database(inbox::migrations()).await;
+    let tables = "
+        create sequence attempts;
+        create table ratings_seen (
+            id text primary key, attempt bigint default nextval('attempts'),
+            parent text generated always as (case id when 'child' then 'parent' end) stored references ratings_seen)";
+    database.execute(tables).await;
+    let mut kafka = KafkaOptions { partitions: 2, ..testkit::kafka() };
+    kafka.client.insert("compression_type".to_owned(), compression.into());
+    let topic = testkit::topic(&kafka, None).await;
+    let send = async |id: &str, partition| {
+        let headers =
+            Headers::from(Exact { partition: Some(partition), ..Exact::default() }).with("event-id", id);
+        let payload = format!(r#"{{"id": "{id}"}}"#);
+        testkit::send(
+            &kafka,
+            vec![Record { topic: &topic, key: b"a", payload: payload.as_bytes(), headers }],
+        )
+        .await;
+    };
+
+    send("child", 0).await;
+    send("sibling", 0).await;
+    let _consumer = Command::new(command[0])
+        .args(&command[1..])
+        .current_dir(format!("{}/{folder}", variable("CONSUMERS")))
+        .envs([("DATABASE_URL", &database.url), ("KAFKA_BROKERS", &kafka.brokers)])
+        .envs([("KAFKA_TOPIC", &topic), ("CONSUMER_NAME", &topic)])
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let reaches = async |sql, count| (database.number(sql).await >= count).then_some(());
+    testkit::until("a retry", async || reaches("select last_value from attempts", 2).await).await;
+    assert_eq!(database.number("select count(*) from ratings_seen").await, 0);
+
+    send("parent", 1).await;
+    testkit::until("all three events", async || reaches("select count(*) from ratings_seen", 3).await).await;
 }
 
 /// Replaces `old` with `new` in the Python example's source, and runs the self-test. The argument `failed` names the
@@ -113,6 +154,22 @@ async fn the_java_consumer_passes_the_selftest() {
 #[tokio::test]
 async fn the_go_consumer_passes_the_selftest() {
     assert_passes("go", &["sh", "-c", "./consume; exit"], "lz4").await;
+}
+
+#[tokio::test]
+async fn each_consumer_retries_a_child_until_its_parent_arrives() {
+    tokio::join!(
+        async { assert_child_waits_for_its_parent(".", &[&variable("PYTHON"), "consume.py"], "lz4").await },
+        assert_child_waits_for_its_parent("node", &["node", "--import", "tsx", "consume.ts"], "gzip"),
+        assert_child_waits_for_its_parent("java", &["java", "-cp", "lib/*", "Consume.java"], "lz4"),
+        assert_child_waits_for_its_parent("go", &["sh", "-c", "exec ./consume"], "lz4"),
+    );
+}
+
+#[tokio::test]
+async fn selftest_fails_a_consumer_that_logs_a_database_error_and_continues() {
+    let log = "except psycopg.OperationalError as error:\n        print(error)\n    # Any other";
+    assert_fails("# Any other", log, "a database fault loses no event", 0).await;
 }
 
 #[tokio::test]

@@ -2,13 +2,16 @@
 
 import json
 import os
+import time
 from datetime import UTC, datetime
 
 import psycopg
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from psycopg.errors import ForeignKeyViolation, UniqueViolation
 
 BROKERS, TOPIC, NAME = os.environ["KAFKA_BROKERS"], os.environ["KAFKA_TOPIC"], os.environ["CONSUMER_NAME"]
 Headers = list[tuple[str, str | bytes | None]]
+RETRY_SECONDS = 300
 
 database = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
 producer = Producer({"bootstrap.servers": BROKERS, "enable.idempotence": True})
@@ -59,6 +62,11 @@ def dead_letter(record: Message, headers: Headers, reason: str) -> None:
         raise KafkaException(*results)
 
 
+def may_retry(position: tuple[int, int]) -> bool:
+    return time.monotonic() < failing_since.setdefault(position, time.monotonic()) + RETRY_SECONDS
+
+
+failing_since: dict[tuple[int, int], float] = {}
 consumer.subscribe([TOPIC])
 while True:
     record = consumer.poll(1.0)
@@ -67,6 +75,7 @@ while True:
     if record.error():
         raise KafkaException(record.error())
     headers = headers_of(record)
+    position = (record.partition() or 0, record.offset() or 0)
     try:
         event_id, rating_id = decode(record, headers)
         with database.transaction():
@@ -74,6 +83,12 @@ while True:
                 database.execute("insert into ratings_seen (id) values (%s)", (rating_id,))
     # Any other database error ends the process. After a restart, Kafka delivers the record again.
     except (ValueError, RecursionError, psycopg.DataError, psycopg.IntegrityError) as error:
+        # A missing parent row may arrive in another partition, which continues after the seek.
+        if isinstance(error, ForeignKeyViolation | UniqueViolation) and may_retry(position):
+            time.sleep(1)
+            consumer.seek(TopicPartition(TOPIC, *position))
+            continue
         dead_letter(record, headers, str(error)[:1000])
+    failing_since.pop(position, None)
     # Commit the offset last. If this commit fails, the inbox skips the redelivered record.
     consumer.commit(message=record)

@@ -18,8 +18,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
+const retryFor = 5 * time.Minute
+
+var (
+	ctx          = context.Background()
+	name         = os.Getenv("CONSUMER_NAME")
+	failingSince = map[string]time.Time{}
+)
+
 func main() {
-	ctx, name := context.Background(), os.Getenv("CONSUMER_NAME")
 	database, err := pgx.Connect(ctx, os.Getenv("DATABASE_URL"))
 	check(err)
 	kafka, err := kgo.NewClient(
@@ -27,36 +34,70 @@ func main() {
 		kgo.ConsumerGroup(name), kgo.ConsumeTopics(os.Getenv("KAFKA_TOPIC")),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.DisableAutoCommit(), kgo.SessionTimeout(6*time.Second), kgo.HeartbeatInterval(2*time.Second),
+		kgo.BlockRebalanceOnPoll(), // SetOffsets must not run during a rebalance.
 	)
 	check(err)
 	for {
 		fetches := kafka.PollRecords(ctx, 100)
 		fetches.EachError(func(_ string, _ int32, err error) { log.Print(err) })
+		waiting := map[int32]bool{}
 		for _, record := range fetches.Records() {
-			if eventID, ratingID, err := decode(record); err != nil {
-				check(kafka.ProduceSync(ctx, deadLetter(record, name, err)).FirstErr())
-			} else {
-				err := pgx.BeginFunc(ctx, database, func(tx pgx.Tx) error {
-					var isNew bool
-					err := tx.QueryRow(ctx, "select inbox_accept($1, $2)", name, eventID).Scan(&isNew)
-					if err == nil && isNew {
-						_, err = tx.Exec(ctx, "insert into ratings_seen (id) values ($1)", ratingID)
-					}
-					return err
-				})
-				// SQLSTATE classes 22 and 23 are invalid data and violated constraints.
-				var refusal *pgconn.PgError
-				if errors.As(err, &refusal) && slices.Contains([]string{"22", "23"}, refusal.Code[:2]) {
-					err = kafka.ProduceSync(ctx, deadLetter(record, name, err)).FirstErr()
-				}
-				check(err)
+			if waiting[record.Partition] {
+				continue
+			}
+			if !settle(database, kafka, record) {
+				// A missing parent row may arrive in another partition, which continues meanwhile.
+				waiting[record.Partition] = true
+				time.Sleep(time.Second)
+				offset := kgo.EpochOffset{Epoch: record.LeaderEpoch, Offset: record.Offset}
+				kafka.SetOffsets(map[string]map[int32]kgo.EpochOffset{record.Topic: {record.Partition: offset}})
+				continue
 			}
 			// Commit the offset last. If this commit fails, the inbox skips the redelivered record.
 			if err := kafka.CommitRecords(ctx, record); err != nil {
 				log.Print(err)
 			}
 		}
+		kafka.AllowRebalance()
 	}
+}
+
+// settle applies or dead-letters the record. It returns false if the record must be retried.
+func settle(database *pgx.Conn, kafka *kgo.Client, record *kgo.Record) bool {
+	eventID, ratingID, err := decode(record)
+	if err != nil {
+		check(kafka.ProduceSync(ctx, deadLetter(record, err)).FirstErr())
+		return true
+	}
+
+	err = pgx.BeginFunc(ctx, database, func(tx pgx.Tx) error {
+		var isNew bool
+		err := tx.QueryRow(ctx, "select inbox_accept($1, $2)", name, eventID).Scan(&isNew)
+		if err == nil && isNew {
+			_, err = tx.Exec(ctx, "insert into ratings_seen (id) values ($1)", ratingID)
+		}
+		return err
+	})
+
+	// SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+	position := fmt.Sprint(record.Partition, record.Offset)
+	var refusal *pgconn.PgError
+	if errors.As(err, &refusal) && slices.Contains([]string{"22", "23"}, refusal.Code[:2]) {
+		if slices.Contains([]string{"23503", "23505"}, refusal.Code) && mayRetry(position) {
+			return false
+		}
+		err = kafka.ProduceSync(ctx, deadLetter(record, err)).FirstErr()
+	}
+	check(err)
+	delete(failingSince, position)
+	return true
+}
+
+func mayRetry(position string) bool {
+	if failingSince[position].IsZero() {
+		failingSince[position] = time.Now()
+	}
+	return time.Since(failingSince[position]) < retryFor
 }
 
 // decode returns an error if the record is unreadable. Postgres cannot store NUL.
@@ -80,7 +121,7 @@ func decode(record *kgo.Record) (eventID, ratingID string, err error) {
 	return eventID, ratingID, nil
 }
 
-func deadLetter(record *kgo.Record, name string, reason error) *kgo.Record {
+func deadLetter(record *kgo.Record, reason error) *kgo.Record {
 	headers := slices.Concat(record.Headers, []kgo.RecordHeader{
 		{Key: "dead-letter-reason", Value: []byte(reason.Error())},
 		{Key: "dead-letter-at", Value: []byte(time.Now().UTC().Format(time.RFC3339))},

@@ -15,6 +15,8 @@ import org.apache.kafka.common.serialization.*;
 public class Consume {
     static final String BROKERS = System.getenv("KAFKA_BROKERS"), TOPIC = System.getenv("KAFKA_TOPIC"), NAME = System.getenv("CONSUMER_NAME");
     static final ObjectMapper JSON = new ObjectMapper().enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
+    static final Duration RETRY_FOR = Duration.ofMinutes(5);
+    static final Map<String, Instant> FAILING_SINCE = new HashMap<>();
 
     // An exception ends the process. After a restart, Kafka delivers the record again.
     public static void main(String[] args) throws Exception {
@@ -30,7 +32,8 @@ public class Consume {
             consumer.subscribe(List.of(TOPIC));
             while (true) {
                 var records = consumer.poll(Duration.ofSeconds(1));
-                for (var record : records) {
+                for (var partition : records.partitions()) for (var record : records.records(partition)) {
+                    String position = partition + "/" + record.offset();
                     try {
                         var header = record.headers().lastHeader("event-id");
                         String eventId = text(header == null ? null : header.value());
@@ -51,13 +54,24 @@ public class Consume {
                         // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
                         if (!String.valueOf(error.getSQLState()).matches("2[23]...")) throw error;
                         database.rollback();
+                        // A missing parent row may arrive in another partition, which continues after the seek.
+                        if (error.getSQLState().matches("2350[35]") && mayRetry(position)) {
+                            Thread.sleep(1000);
+                            consumer.seek(partition, record.offset());
+                            break;
+                        }
                         producer.send(deadLetter(record, error.toString())).get();
                     }
+                    FAILING_SINCE.remove(position);
                 }
                 // Commit the offsets last. If this commit fails, the inbox skips the redelivered records.
-                if (!records.nextOffsets().isEmpty()) consumer.commitAsync(records.nextOffsets(), null);
+                if (!records.nextOffsets().isEmpty()) consumer.commitAsync();
             }
         }
+    }
+
+    static boolean mayRetry(String position) {
+        return FAILING_SINCE.computeIfAbsent(position, unused -> Instant.now()).plus(RETRY_FOR).isAfter(Instant.now());
     }
 
     static String text(byte[] bytes) throws IOException {

@@ -1,4 +1,5 @@
 // Applies each event of KAFKA_TOPIC once. KafkaJS cannot read LZ4, so publish with gzip. See ../../consumers.md.
+import { setTimeout } from "node:timers/promises";
 import { type EachMessagePayload, type IHeaders, Kafka, type KafkaMessage, Partitioners } from "kafkajs";
 import pg from "pg";
 
@@ -11,6 +12,8 @@ const producer = kafka.producer({ createPartitioner: Partitioners.DefaultPartiti
 // KafkaJS sends heartbeats only between fetches and records, so keep both well below the session timeout.
 const consumer = kafka.consumer({ groupId: name, readUncommitted: false, sessionTimeout: 6000, heartbeatInterval: 2000, maxWaitTimeInMs: 1000 });
 const utf8 = new TextDecoder("utf-8", { fatal: true });
+const RETRY_MS = 300_000;
+const failingSince = new Map<string, number>();
 
 /** Returns the ids, or the reason why the record is unreadable. Postgres cannot store NUL. */
 function decode(message: KafkaMessage): { eventId: string; ratingId: string } | string {
@@ -32,7 +35,7 @@ async function deadLetter({ topic, partition, message }: EachMessagePayload, rea
     "dead-letter-origin": `${topic}/${partition}/${message.offset}`,
     "dead-letter-consumer": name,
   };
-  // Headers are a map here, so drop older ones of these names to keep the four last. KafkaJS cannot write a null header.
+  // Headers are a map here, so the four replace older ones of their names. KafkaJS cannot write a null header.
   const headers: IHeaders = {};
   for (const [key, value] of Object.entries(message.headers ?? {})) {
     if (!Object.hasOwn(added, key)) headers[key] = [value].flat().map((item) => (Buffer.isBuffer(item) ? item : ""));
@@ -41,7 +44,13 @@ async function deadLetter({ topic, partition, message }: EachMessagePayload, rea
   await producer.send({ topic: `${topic}.${name}.dlq`, acks: -1, messages: [letter] });
 }
 
-async function handle(record: EachMessagePayload): Promise<void> {
+function mayRetry(position: string): boolean {
+  const since = failingSince.get(position) ?? Date.now();
+  failingSince.set(position, since);
+  return Date.now() < since + RETRY_MS;
+}
+
+async function handle(record: EachMessagePayload, position: string): Promise<"retry" | void> {
   const event = decode(record.message);
   if (typeof event === "string") return deadLetter(record, event);
   try {
@@ -53,6 +62,7 @@ async function handle(record: EachMessagePayload): Promise<void> {
     // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
     if (!(error instanceof pg.DatabaseError && /^2[23]/.test(error.code ?? ""))) throw error;
     await database.query("rollback");
+    if (/^2350[35]/.test(error.code ?? "") && mayRetry(position)) return "retry";
     await deadLetter(record, error.message);
   }
 }
@@ -69,7 +79,13 @@ await consumer.subscribe({ topic, fromBeginning: true });
 await consumer.run({
   autoCommit: false,
   eachMessage: async (record) => {
-    await handle(record).catch(crash);
+    const position = `${record.partition}/${record.message.offset}`;
+    if ((await handle(record, position).catch(crash)) === "retry") {
+      // A missing parent row may arrive in another partition, which continues after the seek.
+      await setTimeout(1000);
+      return consumer.seek({ topic, partition: record.partition, offset: record.message.offset });
+    }
+    failingSince.delete(position);
     // Commit the offset last. If this commit fails, the inbox skips the redelivered record.
     await consumer.commitOffsets([{ topic, partition: record.partition, offset: String(BigInt(record.message.offset) + 1n) }]);
   },
