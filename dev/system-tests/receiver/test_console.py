@@ -3,6 +3,7 @@
 import json
 import re
 from typing import Any
+from urllib.parse import urlencode
 
 from harness.application import Application
 from harness.installation import admin_page, until
@@ -42,6 +43,22 @@ def test_waiting_events_are_shown_once_and_can_be_redriven_or_discarded(app: App
         assert admin_page(console, "/actions", form).startswith("200")
     app.await_applied(3)
     assert sorted(app.applied()) == ["a1", "a2", "b2"]
+
+
+def test_redrive_on_events_acts_on_the_waiting_event(app: Application) -> None:
+    answers = {b'"a1"': 422}
+    app.serve(lambda request: answers.get(request.body) or app.apply(request))
+    app.sql(f"""select outbox_append('a', '{app.name}', '"a1"')""")
+    app.start("outbox-publisher")
+    app.start_receiver()
+    console = app.start_console()
+    await_text(console, "/browse", 'data-state="parked"')
+
+    answers.clear()
+    fields = re.findall(r'<input type="(?:checkbox|hidden)" name="(.*?)" value="(.*?)"', admin_page(console, "/browse"))
+    assert "Row 1" in admin_page(console, "/actions/confirm", urlencode([*fields, ("action", "republish")]))
+    admin_page(console, "/actions", urlencode([*fields, ("action", "redrive"), ("reason", "test")]))
+    app.await_applied(1)
 
 
 def test_rejected_event_is_parked_on_every_page_and_counts_once(app: Application) -> None:

@@ -16,6 +16,9 @@ use crate::{
 
 /// The fields `action` and `reason`, and one field for each selected event. That field's name is `row`,
 /// `waiting-event` or `dead-letter`, and its value is `ID SOURCE`.
+///
+/// A field such as `waiting-event of ID SOURCE` holds that row's failure at a consumer. A redrive or a discard of the
+/// row acts on such failures instead.
 type Selection = Form<Vec<(String, String)>>;
 
 #[derive(Template)]
@@ -39,20 +42,33 @@ fn parse(Form(fields): Selection, dry_run: bool) -> Result<ActionRequest> {
         .into_iter()
         .find(|action| verb(action) == field("action"));
     let action = action.ok_or_else(|| Problem::invalid("action: must be redrive, discard or republish"))?;
-    let target = |(name, value): &(String, String)| {
-        let kind = [Kind::Row, Kind::WaitingEvent, Kind::DeadLetter]
-            .into_iter()
-            .find(|kind| field_name(kind) == name)?;
-        let (id, source) = value.split_once(' ').unwrap_or((value, ""));
-        Some(Target::new(kind, source, id))
-    };
+
+    let mut targets = Vec::new();
+    for (name, value) in &fields {
+        let suffix = format!(" of {value}");
+        let at_consumers = fields.iter().filter(|_| name == "row" && action != Action::Republish);
+        let failures = Vec::from_iter(
+            at_consumers.filter_map(|(name, value)| target(name.strip_suffix(&suffix)?, value)),
+        );
+        targets.extend(target(name, value).filter(|_| failures.is_empty()));
+        targets.extend(failures);
+    }
+
     Ok(ActionRequest {
         action,
-        targets: fields.iter().filter_map(target).collect(),
+        targets,
         topic: field("topic").trim().to_owned(),
         reason: field("reason").to_owned(),
         dry_run,
     })
+}
+
+fn target(name: &str, value: &str) -> Option<Target> {
+    let kind = [Kind::Row, Kind::WaitingEvent, Kind::DeadLetter]
+        .into_iter()
+        .find(|kind| field_name(kind) == name)?;
+    let (id, source) = value.split_once(' ').unwrap_or((value, ""));
+    Some(Target::new(kind, source, id))
 }
 
 fn verb(action: &Action) -> &'static str {

@@ -11,7 +11,7 @@ use operations::{
 };
 use url::form_urlencoded;
 
-use super::{Frame, Rendered, clock, encoded, html, polled};
+use super::{Frame, Rendered, actions::field_name, clock, encoded, html, polled};
 use crate::{event_list, problem::Result, state::App};
 
 #[derive(Template)]
