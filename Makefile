@@ -144,6 +144,7 @@ bench: $(GO_POLLER) $(addsuffix /ready,$(BENCH_JARS)) ## Measure Brew and its pe
 
 bench-receiver: $(TARGET)/handlers/ready $(TARGET)/http-load ## Compare inbox-receiver with direct HTTP load (release build)
 bench-waiting: $(TARGET)/handlers/ready ## Measure inbox-receiver beside rejected, hanging and failing events (release build)
+bench-watch: ## Compare the check for skipped events with a batching consumer (release build)
 bench-timers: ## Measure the lateness and the cost of timers (release build)
 # To run a selection: BENCH="--parts rates peer --rounds 1"
 bench-batches: ## Compare inbox-receiver's batches with single requests and a Python consumer (release build)
@@ -151,7 +152,7 @@ bench-batches: ## Compare inbox-receiver's batches with single requests and a Py
 bench-cluster: $(TARGET)/delay $(TARGET)/poller $(DEBEZIUM)/ready ## Compare Brew and its peers on replicating brokers behind delayed links (release build)
 bench-trips: $(TARGET)/delay $(TARGET)/handlers/ready ## Count the round trips to Postgres of a claim, the receiver and an order (release build)
 bench-cluster: export BREW_KAFKA := jars
-bench-receiver bench-waiting bench-timers bench-batches bench-cluster bench-trips: bench-%: $(VENV)/ready
+bench-receiver bench-waiting bench-watch bench-timers bench-batches bench-cluster bench-trips: bench-%: $(VENV)/ready
 	@$(RELEASE) && BREW_BIN=$(TARGET)/release BREW_POSTGRES=system $(TARGET)/release/brew local run --profile $@ -- \
 	    $(HARNESS_PYTHON) -u dev/bench/bench_$*.py $(TARGET)/$@ $(BENCH)
 $(TARGET)/delay: dev/bench/delay.go
@@ -290,13 +291,20 @@ $(HANDLERS)/ready: $(shell find docs/outbox/handlers -type f)
 	@cd $(@D)/node && npm install --silent --no-package-lock && npm run --silent check
 	@mvn --quiet --batch-mode --file $(@D)/java/pom.xml dependency:copy-dependencies && touch $@
 
+SPRING := $(TARGET)/spring
+$(SPRING)/ready: $(shell find docs/outbox/spring/pom.xml docs/outbox/spring/src -type f)
+	@rm -rf $(@D) && mkdir -p $(@D) && cp -r docs/outbox/spring/pom.xml docs/outbox/spring/src $(@D)
+	@mvn --quiet --batch-mode --file $(@D)/pom.xml test-compile dependency:copy-dependencies -DincludeScope=runtime && touch $@
+
 # CASES is a regular expression that selects tests by name.
 test-receiver: $(HANDLERS)/ready ## Test inbox-receiver with the example handlers, under kills, outages and a restore
 test-timers: ## Test timers in every publish mode, under races and crashes
 test-dev: ## Test `brewctl dev` and `brewctl outbox wait`
+test-watch: $(SPRING)/ready ## Test `brewctl inbox watch`, `brewctl status` and the Spring example
+test-watch: PARALLEL := dev/system-tests/parallel.sh 4
 test-receiver: JAEGER := --jaeger
 test-receiver: PARALLEL := dev/system-tests/parallel.sh 5
-test-receiver test-timers test-dev: test-%: $(VENV)/ready
+test-receiver test-timers test-dev test-watch: test-%: $(VENV)/ready
 	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast $(JAEGER) -- \
 	    $(PARALLEL) $(PYTEST) dev/system-tests/$* --logs=$(TARGET)/$*-logs --cases='$(CASES)'

@@ -514,6 +514,20 @@ tests:
             exp_annotations:
               summary: 'ratings has passed events that its inbox lacks'
               runbook: docs/operations/runbook.md#inboxlacksevents
+  - name: consumer is unchecked
+    interval: 1m
+    input_series:
+      - series: 'brew_group_unchecked{group="ratings"}'
+        values: '1x2 0x2 1x10'
+    alert_rule_test:
+      - {eval_time: 7m, alertname: ConsumerIsUnchecked, exp_alerts: []}
+      - eval_time: 12m
+        alertname: ConsumerIsUnchecked
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: ratings}
+            exp_annotations:
+              summary: 'ratings may be skipping events unnoticed'
+              runbook: docs/operations/runbook.md#consumerisunchecked
   - name: timers are overdue
     interval: 1m
     input_series:

@@ -12,7 +12,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from harness.installation import PROGRAMS, Installation, admin_page, until
@@ -86,11 +86,15 @@ class Application(Installation):
             self.producer.produce(self.name, event, key_of(event), partition, headers=[("event-id", event)])
         self.producer.flush()
 
-    def commit_offset(self, offset: int) -> None:
-        """Acts as a consumer with its own Kafka client, on the partition of `send`."""
+    def commit_offset(self, offset: int, partition: int = 0) -> None:
+        """Acts as a consumer with its own Kafka client."""
         settings = {"bootstrap.servers": self.environment["KAFKA_BROKERS"], "group.id": self.name}
         with closing(Consumer(settings)) as group:
-            group.commit(offsets=[TopicPartition(self.name, 0, offset)], asynchronous=False)
+            group.commit(offsets=[TopicPartition(self.name, partition, offset)], asynchronous=False)
+
+    def committed_offsets(self) -> int:
+        group = self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(self.name)])[self.name]
+        return sum(partition.offset for partition in group.result().topic_partitions)
 
     def serve(
         self, answer: Callable[[Request], int], tls: ssl.SSLContext | None = None, echoes: bool = False

@@ -3,7 +3,8 @@
 //! `routes` lists every route and who may use it, and `middleware` enforces those permissions. Pages are askama
 //! templates, which escape every value. A page with live data receives its updated HTML as server-sent events.
 //!
-//! `monitor` samples the outboxes and consumers in the background, and `checks` runs the slower checks on request.
+//! `monitor` samples the outboxes and consumers in the background, and runs the checkers of watched consumers.
+//! `checks` runs the slower checks on request.
 //!
 //! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `metrics`, `shop`, `pages`,
 //! `crash_lab`, `actions`, `state`, `checks`, `monitor`, `options`, `access`, `problem`, `error`.
@@ -16,6 +17,8 @@ mod checks;
 mod crash_lab;
 mod error;
 mod event_list;
+#[doc(hidden)]
+pub mod internal;
 mod metrics;
 mod middleware;
 mod monitor;

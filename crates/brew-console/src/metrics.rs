@@ -33,15 +33,22 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
         }
         gauges[metric.name].get_metric_with_label_values(labels).map(|series| series.set(value))
     };
+    if consumers.may_lack_consumers {
+        set(catalogue::GROUP_UNCHECKED, &["(unknown)"], 1.0)?;
+    }
     for (name, newcomer) in &consumers.newcomers {
         set(catalogue::GROUP_DEAD_LETTERS, &[name.as_str()], newcomer.count as f64)?;
     }
     for consumer in &consumers.all {
         let name = consumer.name.as_str();
-        set(catalogue::GROUP_MEMBERS, &[name], consumer.members.len() as f64)?;
-        set(catalogue::GROUP_STOPPED, &[name], consumer.is_stopped.into())?;
-        if consumer.missing > 0 || !consumer.is_unchecked {
-            set(catalogue::GROUP_MISSING, &[name], consumer.missing as f64)?;
+        if !consumer.is_refused {
+            set(catalogue::GROUP_MEMBERS, &[name], consumer.members.len() as f64)?;
+            set(catalogue::GROUP_STOPPED, &[name], consumer.is_stopped.into())?;
+        }
+        let is_unchecked = consumer.is_refused || consumer.unchecked_reason().is_some();
+        set(catalogue::GROUP_UNCHECKED, &[name], is_unchecked.into())?;
+        if let Some(count) = consumer.known_missing() {
+            set(catalogue::GROUP_MISSING, &[name], count as f64)?;
         }
         if let Some(count) = consumer.dead_letters {
             set(catalogue::GROUP_DEAD_LETTERS, &[name], count as f64)?;

@@ -292,5 +292,5 @@ class ConsoleTest:
         self.brew("outbox resume")
         expect(outbox.locator("td:last-child").filter(has_text=re.compile("^[1-9]")).first).to_be_visible()
         self.brew("outbox republish --topic brew.orders.v1 --why duplicates")
-        expect(page.locator("section").last).to_contain_text(re.compile(r"Lag0.*Skipped duplicates[1-9]", re.DOTALL))
+        expect(page.locator("section").last).to_contain_text(re.compile(r"Lag0.*applied, [1-9][0-9,]* duplicates", re.DOTALL))
         self.check_page("pipeline")

@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use cli_common::{interrupt::Interrupt, output::note, profile::state_root};
 use local_dev::internal::{dev, local};
 
-use crate::{audit, console, dlq, end_offsets, inbox, outbox, publisher, shop, topics};
+use crate::{audit, console, dlq, end_offsets, inbox, outbox, publisher, shop, status, topics};
 
 /// Operate Brew, a transactional outbox for Postgres and Kafka.
 #[derive(Parser)]
@@ -29,6 +29,11 @@ enum Command {
     Migrate(publisher::Args),
     /// Check what publishing needs, as `outbox-publisher doctor` does.
     Doctor(publisher::Args),
+    /// Show what needs attention in all outboxes and consumers, with the next command for each finding.
+    ///
+    /// Exits with 1 if anything is wrong or could not be checked. It can take a minute to tell a stuck consumer from a
+    /// slow one.
+    Status(status::Args),
     /// Inspect and manage outboxes.
     #[command(subcommand)]
     Outbox(outbox::Command),
@@ -74,10 +79,11 @@ enum Command {
 }
 
 /// The help lists these commands first, and all others under the demo's heading.
-const OUTBOX_COMMANDS: [&str; 12] = [
+const OUTBOX_COMMANDS: [&str; 13] = [
     "dev",
     "migrate",
     "doctor",
+    "status",
     "outbox",
     "console",
     "inbox",
@@ -134,6 +140,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Dev(args) => dev::run(args).await,
         Command::Migrate(args) => publisher::run("migrate", args),
         Command::Doctor(args) => publisher::run("doctor", args),
+        Command::Status(args) => status::run(args).await,
         Command::Order(args) => shop::order::run(args).await,
         Command::Stock(args) => shop::stock::run(args).await,
         Command::Outbox(command) => outbox::run(command).await,

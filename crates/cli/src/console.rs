@@ -75,15 +75,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if !args.listen.ip().is_loopback() && (access.development || scheme == "http") {
         note("warning: this address is not loopback, and the console is in development mode or has no TLS");
     }
-    let databases = args.selector.all().await?;
-    if databases.is_shop()
-        && let Ok(url) = std::env::var("DATABASE_URL")
-    {
-        // Fail if `DATABASE_URL` is unreachable. `Target::databases` silently falls back to the shop's databases when
-        // it cannot connect to that URL. Without this check, a user who meant to see their own outbox would see the
-        // shop instead.
-        operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
-    }
+    let databases = monitored_databases(&args.selector).await?;
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());
     let options = Options {
         access,
@@ -107,6 +99,18 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if `DATABASE_URL` is unreachable. `Target::databases` would silently fall back to the shop's databases, and a
+/// user who meant to see their own outbox would see the shop instead.
+pub(crate) async fn monitored_databases(selector: &PipelineSelector) -> anyhow::Result<Databases> {
+    let databases = selector.all().await?;
+    if databases.is_shop()
+        && let Ok(url) = std::env::var("DATABASE_URL")
+    {
+        operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
+    }
+    Ok(databases)
 }
 
 /// After an error, the known databases stay, and the console reports them as unreachable.

@@ -14,6 +14,7 @@ mod outbox;
 mod publisher;
 mod selector;
 mod shop;
+mod status;
 mod target;
 mod topics;
 

@@ -16,6 +16,16 @@ fn parse_hyphenated(id: &str) -> Option<Uuid> {
     Uuid::try_parse(id).ok().filter(|_| id.len() == 36)
 }
 
+/// Returns the id that [`envelope_by_event_id`] finds.
+pub fn id_in<'a>(id_header: &str, header: impl Fn(&str) -> Option<&'a str>) -> Option<Uuid> {
+    let required = |name| header(name).filter(|value| !value.is_empty());
+    let id = required(id_header)?;
+    Some(match id_header == header::CLOUDEVENTS_ID && parse_hyphenated(id).is_none() {
+        true => event_uuid(&format!("{} {id}", required(header::CLOUDEVENTS_SOURCE)?)),
+        false => event_uuid(id),
+    })
+}
+
 /// Builds the envelope of a record whose event id is in the header `id_header`. The envelope's outbox id is 0 and its
 /// source is empty. `header` returns a header's value by name, and `key` is the record's key.
 ///
@@ -29,13 +39,10 @@ pub fn envelope_by_event_id<'a>(
     header: impl Fn(&str) -> Option<&'a str>,
     key: Option<&str>,
 ) -> Result<Envelope, DecodeError> {
-    let required =
-        |name| header(name).filter(|value| !value.is_empty()).ok_or(DecodeError::MissingHeader(name));
-    let id = required(id_header)?;
-    let event_id = match id_header == header::CLOUDEVENTS_ID && parse_hyphenated(id).is_none() {
-        true => event_uuid(&format!("{} {id}", required(header::CLOUDEVENTS_SOURCE)?)),
-        false => event_uuid(id),
-    };
+    let event_id = id_in(id_header, &header).ok_or_else(|| {
+        let has_id = header(id_header).is_some_and(|id| !id.is_empty());
+        DecodeError::MissingHeader(if has_id { header::CLOUDEVENTS_SOURCE } else { id_header })
+    })?;
     let event_type = header(header::EVENT_TYPE).or_else(|| header(header::CLOUDEVENTS_TYPE));
     Ok(Envelope {
         outbox_id: OutboxId(0),

@@ -6,6 +6,7 @@ use database::internal::with_incarnation;
 
 pub use crate::{
     blocked::held_offsets,
+    event_id::id_in,
     offsets::{count_gaps, describe_gap, record_gap},
     pruning_problem::TOPIC_RETENTION_FIX,
     session::{Parameters, Session, Statements},
@@ -19,7 +20,12 @@ pub mod waiting {
     pub use crate::waiting::*;
 }
 
-/// inbox-receiver ends a dead letter's reason with this text and the event's id in the inbox.
+/// The tables of `brewctl inbox watch`.
+pub mod watches {
+    pub use crate::watches::*;
+}
+
+/// inbox-receiver and the console end a dead letter's reason with this text and the event's id in the inbox.
 pub const ID_IN_REASON: &str = "; inbox id ";
 /// The ending for a record without the configured id header. Its other headers could hold another event's id.
 pub const NO_ID_IN_REASON: &str = "; no inbox id";

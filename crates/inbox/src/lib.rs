@@ -31,6 +31,7 @@ mod stamps;
 mod status;
 mod text;
 mod waiting;
+mod watches;
 
 use std::collections::BTreeSet;
 
@@ -212,6 +213,11 @@ pub fn migrations() -> Vec<Migration> {
             "inbox_0010_pruning_problem",
             include_str!("../migrations/0010_pruning_problem.up.sql"),
             include_str!("../migrations/0010_pruning_problem.down.sql"),
+        ),
+        Migration::new(
+            "inbox_0011_watches",
+            include_str!("../migrations/0011_watches.up.sql"),
+            include_str!("../migrations/0011_watches.down.sql"),
         ),
     ]
     .map(repeatable)

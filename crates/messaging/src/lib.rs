@@ -123,7 +123,9 @@ impl Error {
         matches!(
             self,
             Self::Kafka {
-                source: KafkaError::AdminOp(GroupAuthorizationFailed | ClusterAuthorizationFailed),
+                source: KafkaError::AdminOp(GroupAuthorizationFailed | ClusterAuthorizationFailed)
+                    | KafkaError::MetadataFetch(GroupAuthorizationFailed)
+                    | KafkaError::OffsetFetch(GroupAuthorizationFailed),
                 ..
             }
         )

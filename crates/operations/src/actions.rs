@@ -316,6 +316,13 @@ async fn decide_dead_letters(
     {
         return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }
+    if action == Action::Redrive
+        && let Some(objection) = queue.order_objection(&entries).await?
+    {
+        let why =
+            format!("Refused: {objection}. Run `brewctl dlq redrive --out-of-order` if that is harmless.");
+        return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
+    }
     let remaining = queue.remaining_events();
     let mut outcomes = Vec::new();
     for batch in Vec::from_iter(batches(&entries)) {

@@ -23,6 +23,7 @@ use crate::{
     consumers::has_receiver_tables,
     dead_letters::{Queue, envelope, is_blocked_reason, position},
     timestamp,
+    watch::SKIPPED_REASON,
 };
 
 const LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,6 +90,7 @@ pub enum Cause {
     HandlerUnavailable,
     NoProof,
     DeadLetterUnwritten,
+    SkippedByConsumer,
 }
 
 impl Cause {
@@ -111,6 +113,7 @@ impl Cause {
             Self::HandlerUnavailable => "The handler is unavailable or overloaded",
             Self::NoProof => "The handler answered 2xx without storing the event's id",
             Self::DeadLetterUnwritten => "The dead letter cannot be written",
+            Self::SkippedByConsumer => "The consumer skipped the event",
         }
     }
 
@@ -143,6 +146,8 @@ impl Cause {
     fn of_dead_letter(letter: &DeadLetter) -> Self {
         if is_blocked_reason(&letter.reason) {
             Self::Blocked
+        } else if letter.reason.starts_with(SKIPPED_REASON) {
+            Self::SkippedByConsumer
         } else if crate::dead_letters::envelope(letter).is_none()
             || letter.reason.starts_with("payload cannot be read")
         {

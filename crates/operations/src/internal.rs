@@ -1,6 +1,6 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
-pub use inbox::internal::{ConsumerStatus, INCARNATION};
+pub use inbox::internal::{ConsumerStatus, INCARNATION, Session, watches};
 
 pub use crate::{
     compaction::{objection, reroute_objection},
@@ -21,6 +21,8 @@ pub use crate::{
     outstanding::{NO_PROOF_ADVICE, Obstacle, Outstanding},
     verify::{
         gaps::find_gaps,
-        inbox::{Comparison, ID_HEADERS, compare_inbox},
+        inbox::{Comparison, Matching, Missing, compare_inbox},
+        unapplied::{describe_events, take_unjudged},
     },
+    watch::{checker::run_checker, register::register_watch, watches_in},
 };

@@ -24,6 +24,7 @@ pub mod status;
 pub mod timestamp;
 pub mod topics;
 pub mod verify;
+mod watch;
 
 pub use connection::{Database, Databases, connect, database_url};
 pub use error::{Error, Result};

@@ -13,7 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::{ConsumerStatus, Session};
+use inbox::internal::{
+    ConsumerStatus, Session,
+    watches::{self, Watch},
+};
 use messaging::{Group, KafkaOptions, Offsets, admin, internal::peek};
 use outbox::internal::{connector, timers};
 
@@ -22,12 +25,19 @@ use crate::{
     consumers::{consumer_statuses, require_migrated},
     dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
     failures::{self, Cause, Failure},
+    verify::{
+        inbox::{Comparison, Matching, compare_inbox},
+        unapplied::describe_events,
+    },
+    watch::{cursors, watches_in},
 };
 
 /// A plain retry would repeat the effects of a handler that lacks `inbox_accept`.
 pub const NO_PROOF_ADVICE: &str = "the handler must commit inbox_accept with this consumer's name and ce-id; a \
     retry can repeat its effects, so first read \"Events without proof\" in the runbook";
 const MAX_LISTED_FAILURES: usize = 10;
+/// The number of each partition's newest records that are compared with the inbox of an unwatched consumer.
+const UNWATCHED_RECORDS: i64 = 10_000;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const STORED_OFFSETS: &str = "
     select topic, partition, max(next_offset) as next_offset from inbox_offsets
@@ -74,13 +84,29 @@ struct Consumer<'a> {
     name: String,
     /// `None` for a consumer that keeps its offsets only in Kafka.
     status: Option<ConsumerStatus>,
+    watch: Option<Watch>,
     topics: Vec<String>,
 }
 
 impl Consumer<'_> {
+    fn group(&self) -> &str {
+        self.watch.as_ref().map_or(&self.name, |watch| &watch.registration.group)
+    }
+
     fn is_receiver(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.is_registered)
     }
+}
+
+fn describe_skipped(found: &Comparison) -> impl Iterator<Item = String> {
+    let without_id: usize = found.unexplained_without_id.values().sum();
+    let events = describe_events(found.missing.values().map(|missing| &missing.event), MAX_LISTED_FAILURES);
+    events.into_iter().chain((without_id > 0).then(|| format!("{without_id} record(s) without a known id")))
+}
+
+/// Whether any offset of `topic` lies between `from` and `to`.
+fn has_any(topic: &str, from: &Offsets, to: &Offsets) -> bool {
+    to.iter().any(|(name, partition, end)| name == topic && from.get(name, partition) < end)
 }
 
 /// A period in which the consumers had nothing to apply.
@@ -146,6 +172,92 @@ impl<'a> Outstanding<'a> {
         Ok(obstacles)
     }
 
+    /// Describes what consumers may have skipped in unwatched topics. Only a registration shows whether they were meant
+    /// to. Call it after a check without obstacles.
+    pub async fn warnings(&mut self) -> Result<Vec<String>> {
+        let ends = self.idle.as_ref().map(|idle| idle.ends.clone()).unwrap_or_default();
+        let mut warnings = Vec::new();
+        for consumer in self.find_consumers().await?.iter().filter(|consumer| consumer.status.is_none()) {
+            let Consumer { name, watch, topics, .. } = consumer;
+            let is_watched =
+                |topic| watch.as_ref().is_some_and(|watch| watch.registration.topics.contains(topic));
+            let starts = self.reader.starts(topics).await?;
+            let from = starts.zip(&ends, |start, end| start.max(end - UNWATCHED_RECORDS));
+
+            for topic in topics.iter().filter(|topic| !is_watched(topic)) {
+                let found = self.compare(consumer, topic, &Matching::default(), &from, &ends).await?;
+                warnings.extend(
+                    describe_skipped(&found).map(|event| format!("{name}: not in its inbox: {event}")),
+                );
+                if has_any(topic, &starts, &from) {
+                    warnings.push(format!(
+                        "{name}: only the newest records of {topic} were compared with its inbox"
+                    ));
+                }
+            }
+        }
+        Ok(warnings)
+    }
+
+    async fn compare(
+        &mut self,
+        Consumer { database, name, .. }: &Consumer<'_>,
+        topic: &str,
+        matching: &Matching,
+        from: &Offsets,
+        to: &Offsets,
+    ) -> Result<Comparison> {
+        let subscription =
+            Subscription { database: (*database).clone(), topic: topic.to_owned(), consumer: name.clone() };
+        let client = self.pool.take(database).await?;
+        let found = compare_inbox(&client, self.kafka, &subscription, matching, from, to).await?;
+
+        self.pool.give_back(database, client);
+        Ok(found)
+    }
+
+    /// The consumer must have passed `ends`. An event that the console has not reported yet may still commit.
+    async fn check_watched(
+        &mut self,
+        consumer: &Consumer<'_>,
+        watch: &Watch,
+        ends: &Offsets,
+    ) -> Result<Vec<Obstacle>> {
+        let name = &consumer.name;
+        let client = self.pool.take(consumer.database).await?;
+        let session = Session::new(&client, name);
+        // The console stores a missing event or a gap no later than it moves the cursor, so this order misses none.
+        let cursors = cursors::offsets(session).await?;
+        let reported = watches::missing_events(session).await?;
+        let gaps = watches::find(session).await?.map(|watch| watch.gaps).unwrap_or_default();
+        self.pool.give_back(consumer.database, client);
+
+        let mut obstacles = Vec::new();
+        for event in describe_events(reported.iter(), MAX_LISTED_FAILURES) {
+            obstacles.push(Obstacle::lasting(format!("{name}: has skipped {event}; see `brewctl dlq list`")));
+        }
+        for gap in gaps {
+            obstacles
+                .push(Obstacle::lasting(format!("{name}: gap in {gap}; see `brewctl inbox accept-gap`")));
+        }
+
+        let from = cursors.zip(&self.reader.starts(&watch.registration.topics).await?, i64::max);
+        for topic in &watch.registration.topics {
+            let found =
+                self.compare(consumer, topic, &Matching::of(&watch.registration), &from, ends).await?;
+            obstacles.extend(
+                describe_skipped(&found)
+                    .map(|event| Obstacle::passing(format!("{name}: has skipped {event}"))),
+            );
+            if has_any(topic, &cursors, &from) {
+                obstacles.push(Obstacle::passing(format!(
+                    "{name}: Kafka has deleted unchecked records of {topic}"
+                )));
+            }
+        }
+        Ok(obstacles)
+    }
+
     async fn find_consumers(&mut self) -> Result<Vec<Consumer<'a>>> {
         let mut consumers = Vec::new();
         for database in self.databases.all() {
@@ -158,11 +270,14 @@ impl<'a> Outstanding<'a> {
             }
             self.pool.give_back(database, client);
             let mut statuses = consumer_statuses(&mut self.pool, database).await?;
+            let watches = watches_in(&mut self.pool, database).await?;
 
             for name in names {
                 let status = statuses.remove(&name);
                 let topics = status.as_ref().map(|status| status.topics.clone()).unwrap_or_default();
-                let mut consumer = Consumer { database, name, status, topics };
+                let watch = watches.iter().find(|watch| watch.registration.consumer == name);
+                let mut consumer = Consumer { database, name, status, watch: watch.cloned(), topics };
+                consumer.topics.extend(watch.iter().flat_map(|watch| watch.registration.topics.clone()));
                 if !consumer.is_receiver() {
                     self.add_unregistered_topics(&mut consumer).await?;
                 }
@@ -172,14 +287,15 @@ impl<'a> Outstanding<'a> {
         Ok(consumers)
     }
 
-    /// Only a receiver registers its topics. Another consumer's dead letter topics and committed offsets reveal them.
+    /// Only a receiver registers all its topics. Another consumer's dead letter topics and committed offsets reveal them.
     async fn add_unregistered_topics(&self, consumer: &mut Consumer<'_>) -> Result<()> {
         let all = Vec::from_iter(admin::topics(self.kafka, KAFKA_TIMEOUT).await?.into_keys());
         let has_dead_letters =
             |topic: &&String| all.contains(&events::topic::dead_letter(topic, &consumer.name));
 
         consumer.topics.extend(all.iter().filter(has_dead_letters).cloned());
-        consumer.topics.extend(consumed_topics(self.kafka, &consumer.name, &all).await?);
+        let consumed = consumed_topics(self.kafka, consumer.group(), &all).await?;
+        consumer.topics.extend(consumed);
         consumer.topics.sort();
         consumer.topics.dedup();
         Ok(())
@@ -194,12 +310,16 @@ impl<'a> Outstanding<'a> {
         }
 
         for topic in self.unfinished_topics(consumer, ends).await? {
-            let advice = match self.reader.has_members(name).await {
+            let advice = match self.reader.has_members(consumer.group()).await {
                 Ok(true) => "the consumer is running, so check that its handler answers".to_owned(),
                 Ok(false) => format!("start the consumer, or {if_unused}"),
                 Err(error) => telemetry::chain(&error),
             };
             obstacles.push(Obstacle::passing(format!("{name}: has not finished reading {topic}; {advice}")));
+        }
+
+        if let Some(watch) = consumer.watch.as_ref().filter(|_| obstacles.is_empty()) {
+            obstacles = self.check_watched(consumer, watch, ends).await?;
         }
 
         // The status is read again, because an offset also passes an event that is stored to wait.
@@ -226,7 +346,7 @@ impl<'a> Outstanding<'a> {
     async fn unfinished_topics(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<String>> {
         let offsets = match consumer.status {
             Some(_) => self.stored_offsets(consumer).await?,
-            None => Group::new(self.kafka, &consumer.name)?.committed(&consumer.topics).await?.offsets,
+            None => Group::new(self.kafka, consumer.group())?.committed(&consumer.topics).await?.offsets,
         };
 
         let mut unfinished = Vec::new();

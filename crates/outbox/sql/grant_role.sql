@@ -28,6 +28,7 @@ begin
                 ('receiver', 'select, insert, update, delete', '{inbox_waiting}'),
                 ('operator', 'select, insert', '{processed_outbox_ids, inbox_decisions, dead_letter_decisions}'),
                 ('operator', 'select, insert, update, delete', '{inbox_waiting, inbox_consumers, dead_letter_waits}'),
+                ('operator', 'select, insert, update, delete', '{inbox_watches, inbox_cursors, inbox_missing}'),
                 ('operator', 'select, update, delete', '{inbox_offsets}')) listed (needed_by, privileges, names),
                unnest(names) name,
                lateral (select case relkind when 'S' then 'sequence' else 'table' end as kind, relowner as owner,

@@ -294,10 +294,16 @@ pub const GROUP_DEAD_LETTERS: Metric = gauge(
     "Dead letters that have not been redriven or discarded. Exported by the console.",
     &["group"],
 );
-/// Recent events that a group has passed and its inbox lacks.
+/// Events that a group has passed and its inbox lacks.
 pub const GROUP_MISSING: Metric = gauge(
     "brew_group_missing_events",
-    "Recent events that a group has passed and its inbox lacks. Exported by the console.",
+    "Events that a group has passed and its inbox lacks. Exported by the console.",
+    &["group"],
+);
+/// 1 while the console cannot check a consumer for missing events.
+pub const GROUP_UNCHECKED: Metric = gauge(
+    "brew_group_unchecked",
+    "1 while the console cannot check a consumer for missing events. Exported by the console.",
     &["group"],
 );
 /// The lateness of the earliest timer.
@@ -354,6 +360,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         OUTBOX_OVERDUE,
         OUTBOX_GAPS,
         CONSUMER_PRUNING,
+        GROUP_UNCHECKED,
     ])
 }
 

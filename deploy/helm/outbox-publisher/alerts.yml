@@ -170,6 +170,14 @@ groups:
         annotations:
           summary: '{{ $labels.group }} has passed events that its inbox lacks'
           runbook: docs/operations/runbook.md#inboxlacksevents
+      - alert: ConsumerIsUnchecked
+        expr: max by (group) (brew_group_unchecked) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: '{{ $labels.group }} may be skipping events unnoticed'
+          runbook: docs/operations/runbook.md#consumerisunchecked
       - alert: DeadLetters
         # Only the console knows whether a dead letter is resolved.
         expr: >-

@@ -142,8 +142,8 @@ class Outbox(Installation):
         )
         self.cluster.admin.create_acls([acl])[acl].result()
 
-    def deny(self, operation: str, resource: str = "TOPIC") -> None:
-        name = self.topic if resource == "TOPIC" else "*"
+    def deny(self, operation: str, resource: str = "TOPIC", name: str = "") -> None:
+        name = name or (self.topic if resource == "TOPIC" else "*")
         self._add_acl(ResourceType[resource], name, AclOperation[operation], AclPermissionType.DENY)
 
     def allow(self) -> None:

@@ -2,18 +2,20 @@
 
 import json
 import re
+from contextlib import closing
 from pathlib import Path
 from time import sleep
 from typing import Any
 
 import pytest
-from confluent_kafka import OFFSET_END, Producer, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from harness.credentials import Credentials
 from harness.installation import Installation, admin_page, peak_mb, until
 from harness.kafka_cluster import KafkaCluster
 from harness.network import HOST, free_port
+from harness.watching import await_gauge
 
 from .foreign_kafka import KEYS, MODES, PARTITIONS, Cluster, Outbox
 
@@ -223,6 +225,32 @@ def test_console_lists_many_large_dead_letters(outbox: Outbox) -> None:
     console = outbox.start_console()
     until("the count", lambda: "12000 dead letters" in admin_page(console, "/"), 120)
     assert peak_mb(console) < 150, f"the console took {peak_mb(console)} MB, for 150 MB of dead letters"
+
+
+@pytest.mark.parametrize("mode", ["polling"])
+@pytest.mark.parametrize("acl", ["describe-group", "read-topic", "write-letters"])
+def test_watched_consumer_is_unchecked_without_an_acl(outbox: Outbox, acl: str) -> None:
+    outbox.create_topic(f"{outbox.topic}.{outbox.name}.dlq")
+    outbox.run(f"brewctl inbox watch --of {outbox.name} --topic {outbox.topic} --delay 1s")
+    console = outbox.start_console()
+    await_gauge(console, "unchecked", outbox.name, 0)
+
+    if acl == "describe-group":
+        outbox.deny("ALL", "GROUP", outbox.name)
+    elif acl == "read-topic":
+        outbox.deny("READ")
+    else:
+        outbox.deny("WRITE", name=f"{outbox.topic}.{outbox.name}.dlq")
+    producer = Producer(outbox.cluster.superuser)
+    producer.produce(outbox.topic, b"", b"a", 0, headers=[("event-id", "skipped")])
+    producer.flush()
+    with closing(Consumer(outbox.cluster.superuser | {"group.id": outbox.name})) as group:
+        group.commit(offsets=[TopicPartition(outbox.topic, 0, 1)], asynchronous=False)
+    await_gauge(console, "unchecked", outbox.name, 1)
+
+    outbox.allow()
+    await_gauge(console, "missing_events", outbox.name, 1, 120)
+    await_gauge(console, "unchecked", outbox.name, 0)
 
 
 @pytest.mark.parametrize("mode", ["polling"])

@@ -150,9 +150,10 @@ async fn dlq_refuses_the_inbox_of_another_consumer() {
 async fn verify_finds_a_missing_event_and_rewinds_the_group_to_it() {
     // The consumer has applied three events, and has not read the fourth yet.
     let app = Application::new().await;
-    app.send(&["a=1", "a=2", "a=3", "a=4"]).await;
     let accept = format!("select inbox_accept('{}', 'a=' || n) from generate_series(1, 3) n", app.consumer);
+    // A record that is older than the whole inbox would not be judged.
     app.database.execute(&accept).await;
+    app.send(&["a=1", "a=2", "a=3", "a=4"]).await;
     let group = Group::new(&app.kafka, &app.consumer).unwrap();
     let commit = async || group.commit([(&*app.topic, 0, 3)].into_iter().collect(), String::new()).await.ok();
     until("the group's coordinator", commit).await;

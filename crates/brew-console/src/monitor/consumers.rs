@@ -8,24 +8,21 @@ use std::{
 };
 
 use futures::future::join_all;
-use messaging::admin;
+use messaging::{KafkaOptions, admin};
 use operations::{
     Database, Databases, Pool,
     dead_letters::{Discovery, Subscription, consumed_topics, discover, topics},
-    internal::consumer_statuses,
+    internal::{consumer_statuses, watches::Unchecked, watches_in},
 };
 use url::Url;
 
 use super::{
     FailureList, Outbox, dead_letters,
-    group::{Consumer, Watched},
+    group::{Consumer, Coverage, Followed},
     newcomers::{self, Newcomer},
     scrape::{events, scrape},
 };
-use crate::{
-    options::Options,
-    problem::{PANEL_TIMEOUT, Problem, Result, panel, panel_within},
-};
+use crate::problem::{PANEL_TIMEOUT, Problem, Result, panel, panel_within};
 
 /// The list of consumers is refreshed after `DISCOVERY_PAUSE_FACTOR` times the duration of the last refresh, within
 /// these limits.
@@ -46,12 +43,18 @@ pub(crate) struct Consumers {
     pub(crate) dead_letters: Vec<Arc<FailureList>>,
     /// The consumers that have new dead letters and no known inbox, by name.
     pub(crate) newcomers: BTreeMap<String, Newcomer>,
+    /// The inbox of each consumer that needs a checker.
+    pub(super) watched: BTreeMap<String, Database>,
+    /// Whether a database that could not be searched may have more consumers.
+    pub(crate) may_lack_consumers: bool,
     pub(crate) problems: Vec<Problem>,
 }
 
-#[derive(Default)]
-pub(super) struct Reader {
-    consumers: BTreeMap<String, Watched>,
+pub(super) struct Reader<'a> {
+    kafka: &'a KafkaOptions,
+    metrics: &'a [Url],
+    is_hurried: bool,
+    consumers: BTreeMap<String, Followed>,
     newcomers: newcomers::Reader,
     next_discovery: Option<Instant>,
     pool: Pool,
@@ -59,31 +62,43 @@ pub(super) struct Reader {
     admin_ports: Vec<(Url, reqwest::Client)>,
 }
 
-impl Reader {
-    pub(super) async fn read(
-        &mut self,
-        options: &Options,
-        databases: &Databases,
-        outboxes: &[Outbox],
-    ) -> Consumers {
-        let limit = PANEL_TIMEOUT + TIMEOUT_PER_DATABASE * databases.all().len() as u32;
-        let mut found = match panel_within(
-            limit,
-            "the consumer groups in Kafka",
-            self.read_lags(options, databases, outboxes),
-        )
-        .await
-        {
+impl<'a> Reader<'a> {
+    /// `metrics` are the URLs of the consumers' admin ports.
+    pub(super) fn new(kafka: &'a KafkaOptions, metrics: &'a [Url]) -> Self {
+        Self {
+            kafka,
+            metrics,
+            is_hurried: false,
+            consumers: BTreeMap::new(),
+            newcomers: newcomers::Reader::default(),
+            next_discovery: None,
+            pool: Pool::default(),
+            dead_letters: dead_letters::Reader::default(),
+            admin_ports: Vec::new(),
+        }
+    }
+
+    /// Makes more requests to Kafka in order to judge sooner.
+    pub(super) fn hurried(self) -> Self {
+        Self { is_hurried: true, ..self }
+    }
+
+    pub(super) fn is_undecided_since(&self, time: Instant) -> bool {
+        self.consumers.values().any(|followed| followed.is_undecided_since(time))
+    }
+
+    pub(super) async fn read(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Consumers {
+        let mut found = match self.read_groups(databases, outboxes).await {
             Ok(problems) => {
                 Consumers { problems, newcomers: self.newcomers.by_consumer(), ..Consumers::default() }
             }
             Err(problem) => {
-                self.consumers.values_mut().for_each(|watched| watched.consumer.lag_history.record(None));
+                self.consumers.values_mut().for_each(|followed| followed.consumer.lag_history.record(None));
                 return Consumers { problems: vec![problem], ..Consumers::default() };
             }
         };
-        found.problems.extend(self.read_statuses().await);
-        found.subscriptions = self.consumers.values().flat_map(Watched::all_subscriptions).collect();
+        found.may_lack_consumers = self.next_discovery.is_none();
+        found.subscriptions = self.consumers.values().flat_map(Followed::all_subscriptions).collect();
 
         let mut metrics = String::new();
         for scraped in join_all(self.admin_ports.iter().map(scrape)).await {
@@ -92,20 +107,16 @@ impl Reader {
                 Err(problem) => found.problems.push(problem),
             }
         }
-        for Watched { consumer, subscriptions, inboxes, group, losses, .. } in self.consumers.values_mut() {
-            // With several inboxes, an event can be in any of them.
-            if let [inbox] = inboxes.as_slice() {
-                let subject = format!("the inbox of {}", consumer.name);
-                found.problems.extend(
-                    panel(&subject, losses.check(consumer, inbox, group, &options.kafka)).await.err(),
-                );
-            }
+        for followed in self.consumers.values_mut() {
+            check_for_missing_events(followed, self.kafka, &mut found).await;
+
+            let Followed { consumer, subscriptions, group, .. } = followed;
             consumer.lag_history.record(consumer.lag.map(|lag| lag as f64));
             consumer.applied = events(&metrics, &consumer.name, "inserted");
             consumer.skipped = events(&metrics, &consumer.name, "skipped").or(consumer.applied.map(|_| 0));
             consumer.dead_letters = (!subscriptions.is_empty()).then_some(0);
             for subscription in subscriptions {
-                let read = self.dead_letters.read(subscription, group, &options.kafka);
+                let read = self.dead_letters.read(subscription, group, self.kafka, consumer.missing);
                 match panel(&subscription.dead_letter_topic(), read).await {
                     Ok(list) => {
                         consumer.dead_letters = consumer.dead_letters.map(|count| count + list.total);
@@ -122,60 +133,82 @@ impl Reader {
         found
     }
 
+    /// Finds the consumers, and reads their statuses and lags. Returns what could not be read.
+    async fn read_groups(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<Problem>> {
+        let subject = "the consumer groups in Kafka";
+        let limit = PANEL_TIMEOUT + TIMEOUT_PER_DATABASE * databases.all().len() as u32;
+        let began = Instant::now();
+        let mut problems = Vec::new();
+
+        if self.next_discovery.is_none_or(|due| due <= began) {
+            problems = panel_within(limit, subject, self.discover(databases, outboxes)).await?;
+            let (shortest, longest) = DISCOVERY_INTERVAL;
+            let pause = (began.elapsed() * DISCOVERY_PAUSE_FACTOR).clamp(shortest, longest);
+            // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
+            self.next_discovery = problems.is_empty().then_some(began + pause);
+        }
+        problems.extend(self.read_statuses().await);
+        problems.extend(panel_within(limit, subject, self.read_lags()).await?);
+        Ok(problems)
+    }
+
     /// Reads each inbox once, and returns the problems of those that could not be read.
     async fn read_statuses(&mut self) -> Vec<Problem> {
         let mut inboxes = BTreeMap::new();
-        for watched in self.consumers.values_mut() {
-            watched.consumer.statuses.clear();
+        for followed in self.consumers.values_mut() {
+            followed.consumer.statuses.clear();
+            followed.is_watch_current = false;
             // The shop's consumers are known only by their subscriptions.
-            let subscribed = watched.subscriptions.iter().map(|one| &one.database);
-            inboxes.extend(subscribed.chain(&watched.inboxes).map(|one| (one.name.clone(), one.clone())));
+            let subscribed = followed.subscriptions.iter().map(|one| &one.database);
+            inboxes.extend(subscribed.chain(&followed.inboxes).map(|one| (one.name.clone(), one.clone())));
         }
 
         let mut problems = Vec::new();
         for inbox in inboxes.values() {
             let subject = format!("the consumers in {}", inbox.name);
-            match panel(&subject, consumer_statuses(&mut self.pool, inbox)).await {
-                Ok(statuses) => {
-                    for (name, status) in statuses {
-                        if let Some(watched) = self.consumers.get_mut(&name) {
-                            watched.consumer.statuses.insert(inbox.name.clone(), status);
-                        }
-                    }
-                }
-                Err(problem) => problems.push(problem),
-            }
+            problems.extend(panel(&subject, self.read_inbox(inbox)).await.err());
         }
         problems
     }
 
-    /// Returns the reasons why the list of consumers is incomplete.
-    async fn read_lags(
-        &mut self,
-        options: &Options,
-        databases: &Databases,
-        outboxes: &[Outbox],
-    ) -> Result<Vec<Problem>> {
-        let (began, (shortest, longest), mut problems) = (Instant::now(), DISCOVERY_INTERVAL, Vec::new());
-        if self.next_discovery.is_none_or(|due| due <= began) {
-            problems = self.discover(options, databases, outboxes).await?;
-            let pause = (began.elapsed() * DISCOVERY_PAUSE_FACTOR).clamp(shortest, longest);
-            // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
-            self.next_discovery = problems.is_empty().then_some(began + pause);
+    async fn read_inbox(&mut self, inbox: &Database) -> Result<()> {
+        let mut statuses = consumer_statuses(&mut self.pool, inbox).await?;
+        let watches = watches_in(&mut self.pool, inbox).await?;
+
+        for (name, followed) in &mut self.consumers {
+            if matches!(followed.inboxes.as_slice(), [only] if only.name == inbox.name) {
+                let watch = watches.iter().find(|watch| watch.registration.consumer == *name);
+                followed.set_watch(watch.cloned(), self.kafka)?;
+            }
+            let status = statuses.remove(name);
+            followed.consumer.statuses.extend(status.map(|status| (inbox.name.clone(), status)));
         }
-        for watched in self.consumers.values_mut() {
-            watched.read_lag(&options.kafka).await?;
+        Ok(())
+    }
+
+    /// Returns the problems of the groups that Kafka's ACLs hide. They must not hide the other groups too.
+    async fn read_lags(&mut self) -> Result<Vec<Problem>> {
+        let mut problems = Vec::new();
+        for followed in self.consumers.values_mut() {
+            let read = followed.read_lag(self.kafka, self.is_hurried).await;
+            let consumer = &mut followed.consumer;
+            consumer.is_refused = read.is_err();
+            match read {
+                Ok(()) => {}
+                Err(error) if is_refusal(&error) => {
+                    consumer.lag = None;
+                    consumer.lag_by_topic.clear();
+                    problems
+                        .push(Problem::unreadable(&format!("the group {}", consumer.group), error.into()));
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
         Ok(problems)
     }
 
-    async fn discover(
-        &mut self,
-        options: &Options,
-        databases: &Databases,
-        outboxes: &[Outbox],
-    ) -> Result<Vec<Problem>> {
-        let kafka = &options.kafka;
+    async fn discover(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<Problem>> {
+        let kafka = self.kafka;
         let mut unowned = topics(kafka).await?;
         let Discovery { subscriptions, inboxes, errors, .. } = discover(databases, &unowned).await;
         unowned.retain(|topic| subscriptions.iter().all(|one| one.dead_letter_topic() != *topic));
@@ -195,22 +228,27 @@ impl Reader {
         // A consumer that was not found again may be in a database that is down. Its lag is still known from Kafka.
         self.consumers.retain(|name, _| !errors.is_empty() || names.contains(name));
         for name in names {
-            let watched = match self.consumers.entry(name.clone()) {
+            let followed = match self.consumers.entry(name.clone()) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new.insert(Watched::new(name, kafka)?),
+                Entry::Vacant(new) => new.insert(Followed::new(name, kafka)?),
             };
-            watched.subscriptions =
+            followed.subscriptions =
                 subscriptions.iter().filter(|one| one.consumer == *name).cloned().collect();
-            watched.inboxes =
-                inboxes.iter().filter(|(_, owner)| owner == name).map(|(inbox, _)| inbox.clone()).collect();
-            watched.consumer.topics = watched.subscriptions.iter().map(|one| one.topic.clone()).collect();
+            // An inbox that is down still counts, or its events would seem to be missing from the others.
+            let found =
+                Vec::from_iter(inboxes.iter().filter(|(_, owner)| owner == name).map(|(inbox, _)| inbox));
+            followed
+                .inboxes
+                .retain(|known| !errors.is_empty() && found.iter().all(|inbox| inbox.name != known.name));
+            followed.inboxes.extend(found.into_iter().cloned());
+            followed.consumer.topics = followed.subscriptions.iter().map(|one| one.topic.clone()).collect();
             // Only its committed offsets show the topics of a consumer without a dead letter topic.
-            if watched.subscriptions.is_empty() {
+            if followed.subscriptions.is_empty() {
                 let all = Vec::from_iter(admin::topics(kafka, TOPICS_TIMEOUT).await?.into_keys());
-                watched.consumer.topics = consumed_topics(kafka, name, &all).await?;
+                followed.consumer.topics = consumed_topics(kafka, name, &all).await?;
             }
         }
-        for url in &options.metrics[self.admin_ports.len()..] {
+        for url in &self.metrics[self.admin_ports.len()..] {
             let builder = telemetry::proxy::client_for(url.as_str());
             // Build the HTTP client on a blocking thread, because it reads the system's certificates.
             let client =
@@ -244,5 +282,41 @@ impl Reader {
         let Ok(is_inbox_only) = outbox::is_inbox_only(&client).await else { return false };
         self.pool.give_back(database, client);
         is_inbox_only
+    }
+}
+
+/// Whether Kafka has answered, but denies access to the group or to one of its topics.
+fn is_refusal(error: &messaging::Error) -> bool {
+    error.is_denial() || matches!(error, messaging::Error::Configuration { .. })
+}
+
+/// Sets the consumer's missing events and its coverage. Adds a watched consumer, or a problem, to `found`.
+async fn check_for_missing_events(followed: &mut Followed, kafka: &KafkaOptions, found: &mut Consumers) {
+    let Followed { consumer, inboxes, group, losses, is_watch_current, .. } = followed;
+    let has_stored_offsets = !consumer.statuses.is_empty();
+
+    match (inboxes.as_slice(), &consumer.watch) {
+        ([inbox], Some(watch)) => {
+            consumer.missing = watch.missing;
+            consumer.coverage = watch.unchecked().map_or(Coverage::Complete, Coverage::Unchecked);
+            found.watched.insert(consumer.name.clone(), inbox.clone());
+            if !*is_watch_current {
+                consumer.set_unchecked("its inbox cannot be read");
+            }
+        }
+        ([_], None) if consumer.lag.is_none() && !has_stored_offsets => {
+            consumer.set_unchecked(format!("Kafka shows no offsets of a group named {}", consumer.group));
+        }
+        ([inbox], None) => {
+            let subject = format!("the inbox of {}", consumer.name);
+            found.problems.extend(panel(&subject, losses.check(consumer, inbox, group, kafka)).await.err());
+        }
+        // The shop's consumers have no entry in `inboxes`, and always store their offsets.
+        _ if inboxes.is_empty() || has_stored_offsets => consumer.coverage = Coverage::Complete,
+        _ => {
+            let reason = "it has several inboxes, and an event can be in any of them".to_owned();
+            let command = format!("brewctl inbox retire --of {} --url UNUSED_INBOX", consumer.name);
+            consumer.coverage = Coverage::Unchecked(Unchecked { reason, command });
+        }
     }
 }

@@ -56,6 +56,8 @@ struct Version {
     decisions: i64,
     /// A dead letter can also be resolved by a late commit, which frees its key.
     held_keys: i64,
+    /// A late commit also resolves a missing event.
+    missing_events: usize,
 }
 
 #[derive(Default)]
@@ -78,6 +80,7 @@ impl Reader {
         subscription: &Subscription,
         client: &Group,
         kafka: &KafkaOptions,
+        missing_events: usize,
     ) -> Result<Arc<FailureList>> {
         let (topic, database) = (subscription.dead_letter_topic(), &subscription.database);
         let topics = std::slice::from_ref(&topic);
@@ -97,6 +100,7 @@ impl Reader {
             ends,
             decisions: counts.try_get("decisions")?,
             held_keys: counts.try_get("held_keys")?,
+            missing_events,
         };
         let is_usable =
             |scan: &Scan| scan.result.peek().is_none_or(|result| result.is_ok() && scan.version == version);

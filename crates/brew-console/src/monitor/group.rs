@@ -6,27 +6,49 @@ use std::{
 };
 
 use messaging::{Group, KafkaOptions, Offsets, internal::has_records};
-use operations::{Database, dead_letters::Subscription, internal::ConsumerStatus};
+use operations::{
+    Database,
+    dead_letters::Subscription,
+    internal::{
+        ConsumerStatus,
+        watches::{Unchecked, Watch},
+    },
+};
 
 use super::{History, losses::Losses};
 use crate::problem::Result;
 
 /// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
-const STUCK_AFTER: Duration = Duration::from_secs(45);
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(45);
+
+/// How thoroughly a consumer is checked for missing events.
+#[derive(Clone, Default)]
+pub(crate) enum Coverage {
+    /// It is watched, or stores its offsets in its database.
+    #[default]
+    Complete,
+    /// `losses.rs` compares some of its records.
+    Sampled,
+    Unchecked(Unchecked),
+}
 
 #[derive(Clone, Default)]
 pub(crate) struct Consumer {
     pub(crate) name: String,
+    /// The name of its Kafka consumer group. Only a watch can give it another name than the consumer's.
+    pub(crate) group: String,
+    pub(crate) watch: Option<Watch>,
     pub(crate) topics: Vec<String>,
-    /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the Kafka
-    /// consumer group called `name` has committed no offset and is not a receiver's.
+    /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the
+    /// group has committed no offset and is not a receiver's.
     pub(crate) lag: Option<i64>,
     pub(crate) lag_by_topic: BTreeMap<String, i64>,
     pub(crate) members: Vec<String>,
-    /// The number of recent events that the group has passed, and that the inbox lacks.
+    /// The number of known events that the group has passed, and that the inbox lacks.
     pub(crate) missing: usize,
-    /// Whether the last check for missing events failed, is catching up, or found only records without a known id.
-    pub(crate) is_unchecked: bool,
+    pub(crate) coverage: Coverage,
+    /// Whether Kafka has refused the last request about the group, so that its figures are unknown.
+    pub(crate) is_refused: bool,
     pub(crate) lag_history: History,
     /// Whether records are waiting, and the consumer is either stuck or not running.
     pub(crate) is_stopped: bool,
@@ -39,6 +61,45 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
+    pub(crate) fn unchecked_reason(&self) -> Option<&str> {
+        match &self.coverage {
+            Coverage::Unchecked(why) => Some(&why.reason),
+            Coverage::Complete | Coverage::Sampled => None,
+        }
+    }
+
+    pub(super) fn set_unchecked(&mut self, reason: impl Into<String>) {
+        // Registering again without its options would change the watch.
+        let command = if self.watch.is_some() { "brewctl doctor".to_owned() } else { self.watch_command() };
+        self.coverage = Coverage::Unchecked(Unchecked { reason: reason.into(), command });
+    }
+
+    /// Returns `None` if a zero would be a guess.
+    pub(crate) fn known_missing(&self) -> Option<usize> {
+        (self.missing > 0 || self.unchecked_reason().is_none()).then_some(self.missing)
+    }
+
+    /// The events that wait in the consumer's databases. Returns `None` if it has no state there.
+    pub(crate) fn waiting(&self) -> Option<i64> {
+        let own_client = self.watch.is_some() || matches!(self.coverage, Coverage::Sampled);
+        self.statuses
+            .values()
+            .map(ConsumerStatus::waiting)
+            .reduce(|sum, count| sum + count)
+            .or(own_client.then_some(0))
+    }
+
+    pub(crate) fn watch_command(&self) -> String {
+        let topics = if self.topics.is_empty() { "TOPIC".to_owned() } else { self.topics.join(" --topic ") };
+        let group = if self.lag.is_none() { " --group GROUP" } else { "" };
+        format!("brewctl inbox watch --of {} --topic {topics}{group}", self.name)
+    }
+
+    pub(crate) fn missing_command(&self) -> String {
+        let has_letters = self.watch.is_some() && self.dead_letters >= Some(self.missing);
+        format!("brewctl {} --of {}", if has_letters { "dlq list" } else { "inbox verify" }, self.name)
+    }
+
     /// The dead letters that are already counted as waiting events.
     pub(crate) fn duplicate_dead_letters(&self) -> usize {
         let waiting: i64 = self.statuses.values().map(|status| status.with_dead_letter).sum();
@@ -65,12 +126,14 @@ impl Consumer {
     }
 }
 
-pub(super) struct Watched {
+pub(super) struct Followed {
     pub(super) consumer: Consumer,
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) inboxes: Vec<Database>,
     pub(super) group: Group,
     pub(super) losses: Losses,
+    /// Whether this sample has read `consumer.watch`.
+    pub(super) is_watch_current: bool,
     /// The partitions, by topic and number.
     waiting: BTreeMap<(String, i32), Waiting>,
 }
@@ -85,7 +148,36 @@ struct Waiting {
     has_record: bool,
 }
 
-impl Watched {
+impl Followed {
+    /// Whether the consumer looks healthy only because records that it had not read at `time` have not waited long.
+    pub(super) fn is_undecided_since(&self, time: Instant) -> bool {
+        let is_waiting =
+            self.waiting.values().any(|waiting| waiting.since.is_some_and(|since| since <= time));
+        let is_paused = self.consumer.statuses.values().any(|status| status.is_paused);
+        is_waiting && self.consumer.lag.is_some() && !self.consumer.is_stopped && !is_paused
+    }
+
+    /// Adopts the group and the topics of `watch`.
+    pub(super) fn set_watch(&mut self, watch: Option<Watch>, kafka: &KafkaOptions) -> Result<()> {
+        let consumer = &mut self.consumer;
+        let group = watch.as_ref().map_or(&consumer.name, |watch| &watch.registration.group);
+        if *group != consumer.group {
+            self.group = Group::new(kafka, group)?;
+            consumer.group = group.clone();
+            self.waiting.clear();
+        }
+
+        if let Some(watch) = &watch {
+            consumer.topics.clone_from(&watch.registration.topics);
+        } else if consumer.watch.is_some() {
+            consumer.missing = 0;
+            self.losses = Losses::default();
+        }
+        consumer.watch = watch;
+        self.is_watch_current = true;
+        Ok(())
+    }
+
     /// Includes the topics of a consumer that has no dead letter topic.
     pub(super) fn all_subscriptions(&self) -> Vec<Subscription> {
         let mut all = self.subscriptions.clone();
@@ -101,16 +193,22 @@ impl Watched {
 
     pub(super) fn new(name: &str, kafka: &KafkaOptions) -> Result<Self> {
         Ok(Self {
-            consumer: Consumer { name: name.to_owned(), ..Consumer::default() },
+            consumer: Consumer { name: name.to_owned(), group: name.to_owned(), ..Consumer::default() },
             subscriptions: Vec::new(),
             inboxes: Vec::new(),
             group: Group::new(kafka, name)?,
             losses: Losses::default(),
+            is_watch_current: false,
             waiting: BTreeMap::new(),
         })
     }
 
-    pub(super) async fn read_lag(&mut self, kafka: &KafkaOptions) -> Result<()> {
+    /// With `is_hurried`, a lag that consists only of transaction markers is recognised in the second sample.
+    pub(super) async fn read_lag(
+        &mut self,
+        kafka: &KafkaOptions,
+        is_hurried: bool,
+    ) -> std::result::Result<(), messaging::Error> {
         let Self { consumer, group, waiting, .. } = self;
         let now = Instant::now();
         let receiver = consumer.statuses.values().find(|status| status.is_registered);
@@ -133,7 +231,7 @@ impl Watched {
             || lag == 0 && !topics.is_empty()
             || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
         consumer.lag = is_known.then_some(lag);
-        consumer.members = group.members(&consumer.name).await?;
+        consumer.members = group.members(&consumer.group).await?;
         consumer.lag_by_topic.clear();
         consumer.is_stopped = false;
 
@@ -154,11 +252,15 @@ impl Watched {
             let is_held = held_offsets.contains(&&format!("{topic}/{partition}/{committed}"));
             if end <= known.empty_until || has_backlog || is_held && !consumer.members.is_empty() {
                 known.since = None;
-            } else if now - *known.since.get_or_insert(now) > patience && !consumer.is_stopped {
+                continue;
+            }
+
+            let waited = now - *known.since.get_or_insert(now);
+            if (waited > patience || is_hurried && !waited.is_zero()) && !consumer.is_stopped {
                 let to = Offsets::from_iter([(topic, partition, end)]);
                 known.has_record = known.has_record || has_records(kafka, topic, &next, &to).await?;
                 known.empty_until = if known.has_record { committed } else { end };
-                consumer.is_stopped = known.has_record;
+                consumer.is_stopped = known.has_record && waited > patience;
             }
         }
 

@@ -1,4 +1,4 @@
-//! Notices that a consumer's inbox has lost events which its group has passed, as after a restore.
+//! Notices that an unwatched consumer's inbox has lost events which its group has passed, as after a restore.
 //!
 //! A restore takes the newest events, so the records around the previous check's offsets are compared. While some are
 //! missing, the comparison stays there. After a restart, a failover or a restore, it skips no record until it has
@@ -13,11 +13,11 @@ use messaging::{Group, KafkaOptions, Offsets};
 use operations::{
     Database,
     dead_letters::Subscription,
-    internal::{Comparison, ID_HEADERS, INCARNATION, compare_inbox},
+    internal::{Comparison, INCARNATION, Matching, compare_inbox},
 };
 use tokio_postgres::Client;
 
-use super::group::Consumer;
+use super::group::{Consumer, Coverage};
 use crate::problem::Result;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -57,10 +57,10 @@ impl Losses {
         if self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL) {
             return Ok(());
         }
-        consumer.is_unchecked = true;
+        consumer.set_unchecked("the comparison with its inbox has failed, or is catching up");
         // A consumer that stores its offsets in its database replays lost events by itself.
         if group.is_tracked(&consumer.topics).await? {
-            consumer.is_unchecked = false;
+            consumer.coverage = Coverage::Complete;
             self.checked_at = Some(Instant::now());
             return Ok(());
         }
@@ -86,7 +86,8 @@ impl Losses {
                 Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
             let found = self.compare(&client, kafka, &subscription, &sample).await?;
             lacks_ids |= found.lacks_ids();
-            missing += found.missing.values().filter(|name| self.applied_types.contains(*name)).count();
+            missing +=
+                found.missing.values().filter(|one| self.applied_types.contains(&one.event_type)).count();
         }
         client.batch_execute("commit").await?;
         consumer.missing = missing;
@@ -96,7 +97,11 @@ impl Losses {
         self.previous_offsets = Some(if missing > 0 { previous } else { committed.zip(&limits, i64::min) });
         let is_catching_up = missing == 0 && limits.iter().any(|(_, _, limit)| limit < i64::MAX);
         if !is_catching_up {
-            consumer.is_unchecked = lacks_ids;
+            consumer.coverage =
+                if consumer.statuses.is_empty() { Coverage::Sampled } else { Coverage::Complete };
+            if lacks_ids {
+                consumer.set_unchecked("its records have no known id header");
+            }
             self.checked_at = Some(Instant::now());
         }
         Ok(())
@@ -110,12 +115,12 @@ impl Losses {
         subscription: &Subscription,
         Sample { oldest, from, to }: &Sample,
     ) -> Result<Comparison> {
-        let found = compare_inbox(client, kafka, subscription, ID_HEADERS, from, to).await?;
+        let found = compare_inbox(client, kafka, subscription, &Matching::default(), from, to).await?;
         self.applied_types.extend(found.applied_types.iter().cloned());
         // After a large loss, only older records show which types the consumer applies.
         if found.applied == 0 && !found.missing.is_empty() {
             let to = from.zip(oldest, |end, oldest| end.min(oldest.saturating_add(RECORDS_BEFORE)));
-            let older = compare_inbox(client, kafka, subscription, ID_HEADERS, oldest, &to).await?;
+            let older = compare_inbox(client, kafka, subscription, &Matching::default(), oldest, &to).await?;
             self.applied_types.extend(older.applied_types);
         }
         Ok(found)

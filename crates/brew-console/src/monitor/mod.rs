@@ -2,17 +2,20 @@
 //!
 //! A value that could not be read, or that is out of date, is reported as a problem. It never appears as zero.
 
+mod checkers;
 mod consumers;
 mod dead_letters;
+mod findings;
 mod group;
 mod history;
 mod losses;
 mod newcomers;
+mod once;
 mod outboxes;
 mod sampled;
 mod scrape;
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use operations::Databases;
 use tokio::{sync::watch, time::Instant};
@@ -20,7 +23,9 @@ use tokio::{sync::watch, time::Instant};
 use crate::{options::Options, problem::Problem};
 pub(crate) use consumers::Consumers;
 pub(crate) use dead_letters::{FailureList, MAX_FAILURES};
+pub use findings::{Finding, Level};
 pub(crate) use history::History;
+pub use once::{Report, check_once};
 pub(crate) use outboxes::{Backlog, Outbox, State};
 use sampled::Sampled;
 
@@ -53,13 +58,6 @@ pub(crate) struct Samples {
     pub(crate) problems: Vec<Problem>,
 }
 
-/// Something that needs an operator's attention.
-pub(crate) struct Concern {
-    pub(crate) text: String,
-    /// The page that has the details.
-    pub(crate) path: &'static str,
-}
-
 impl Monitor {
     pub(crate) fn new(databases: watch::Receiver<Arc<Databases>>) -> Self {
         Self { databases, outboxes: Sampled::default(), consumers: Sampled::default() }
@@ -79,15 +77,16 @@ impl Monitor {
             }
         };
         let consumers = async {
-            let mut reader = consumers::Reader::default();
+            let mut reader = consumers::Reader::new(&options.kafka, &options.metrics);
             loop {
                 let outboxes = self.outboxes.latest().unwrap_or_default();
-                self.consumers.sample(reader.read(options, &self.databases(), &outboxes), MAX_INTERVAL).await;
+                self.consumers.sample(reader.read(&self.databases(), &outboxes), MAX_INTERVAL).await;
             }
         };
         tokio::select! {
             never = outboxes => never,
             never = consumers => never,
+            never = checkers::run(&self.consumers, &options.kafka) => never,
         }
     }
 
@@ -98,64 +97,9 @@ impl Monitor {
         Samples { outboxes: outboxes.unwrap_or_default(), consumers: consumers.unwrap_or_default(), problems }
     }
 
-    /// Summarizes the latest samples. The result is empty only if everything was read and is healthy.
-    pub(crate) fn concerns(&self) -> Vec<Concern> {
-        let mut concerns = Vec::new();
-        let mut add = |path, text| concerns.push(Concern { text, path });
-        let (mut rows, mut letters) = (0, 0);
-        match self.outboxes.latest() {
-            Ok(outboxes) => {
-                let mut by_state = BTreeMap::<State, Vec<&str>>::new();
-                for outbox in outboxes.iter() {
-                    rows += outbox.failed_rows();
-                    by_state.entry(outbox.state()).or_default().push(&outbox.name);
-                }
-                by_state.retain(|state, _| !state.is_healthy() && *state != State::FailedRows);
-                for (state, names) in by_state {
-                    let subject = if let [name] = names[..] {
-                        name.to_owned()
-                    } else {
-                        format!("{} outboxes", names.len())
-                    };
-                    let path = match state {
-                        State::BrokenBridge | State::StoppedStream | State::Drift => "/health",
-                        State::OverdueTimers => "/timers",
-                        _ => "/",
-                    };
-                    add(path, format!("{subject}: {}", state.label()));
-                }
-            }
-            Err(_) => add("/", "outboxes not checked".to_owned()),
-        }
-        match self.consumers.latest() {
-            Ok(consumers) => {
-                if !consumers.problems.is_empty() {
-                    add("/", "consumers not fully checked".to_owned());
-                }
-                for consumer in consumers.all.iter().filter(|consumer| consumer.is_stopped) {
-                    add("/", format!("{}: not consuming", consumer.name));
-                }
-                for consumer in consumers.all.iter().filter(|consumer| consumer.missing > 0) {
-                    add("/", format!("{}: events missing from its inbox", consumer.name));
-                }
-                for consumer in &consumers.all {
-                    for warning in consumer.warnings() {
-                        add("/failures", format!("{}: {warning}", consumer.name));
-                    }
-                }
-                for name in consumers.newcomers.keys() {
-                    add("/", format!("{name}: new dead letters"));
-                }
-                letters = consumers.dead_letters.iter().map(|list| list.total).sum();
-                letters -= consumers.all.iter().map(group::Consumer::duplicate_dead_letters).sum::<usize>();
-            }
-            Err(_) => add("/", "consumers not checked".to_owned()),
-        }
-        for (count, noun) in [(rows, "failed row"), (letters, "dead letter")] {
-            if count > 0 {
-                add("/failures", format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
-            }
-        }
-        concerns
+    /// Judges the latest samples.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let outboxes = self.outboxes.latest();
+        findings::of_samples(outboxes.as_deref().map(Vec::as_slice), self.consumers.latest().as_deref())
     }
 }

@@ -175,6 +175,12 @@ impl Outbox {
             .unwrap_or(State::UpToDate)
     }
 
+    /// Whether the outbox looks healthy only because its stall, which began by `time`, is still short.
+    pub(super) fn is_undecided_since(&self, time: Instant) -> bool {
+        let stalled = self.backlog.as_ref().ok().and_then(|backlog| backlog.stalled);
+        self.state().is_healthy() && stalled.is_some_and(|(first, _)| first <= time)
+    }
+
     pub(crate) fn failed_rows(&self) -> usize {
         self.backlog.as_ref().map_or(0, |backlog| (backlog.parked + backlog.retrying) as usize)
     }

@@ -1,4 +1,4 @@
-//! The Health page, which shows the unhealthy outboxes, the bridges, and the results of `doctor` and `outbox verify`.
+//! The Health page, which shows the findings, the outboxes, the bridges, and the results of `doctor` and `outbox verify`.
 
 use std::{
     sync::Arc,
@@ -16,10 +16,10 @@ use outbox::bridge;
 use outbox::internal::{Finding, Level};
 use serde::Deserialize;
 
-use super::{Frame, Rendered, clock, encoded, grouped, html, polled};
+use super::{Attention, Frame, Rendered, clock, encoded, grouped, html, polled};
 use crate::{
     checks::Progress,
-    monitor::Outbox,
+    monitor::{self, Outbox},
     problem::{Problem, Result},
     state::App,
 };
@@ -39,6 +39,7 @@ struct Page {
 #[derive(Template)]
 #[template(path = "health_live.html")]
 struct Results {
+    findings: Vec<monitor::Finding>,
     outboxes: Result<Arc<Vec<Outbox>>>,
     doctor: Progress<(), Vec<Finding>>,
     verify: Progress<Database, Report>,
@@ -46,8 +47,10 @@ struct Results {
 
 impl Results {
     async fn read(console: App) -> Result<Self> {
-        let (outboxes, checks) = (console.monitor.outboxes.get().await, &console.checks);
-        Ok(Self { outboxes, doctor: checks.doctor.progress(), verify: checks.verify.progress() })
+        let outboxes = console.monitor.outboxes.get().await;
+        let findings = Attention::of(&console).findings;
+        let checks = &console.checks;
+        Ok(Self { findings, outboxes, doctor: checks.doctor.progress(), verify: checks.verify.progress() })
     }
 }
 

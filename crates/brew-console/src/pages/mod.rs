@@ -26,7 +26,7 @@ use operations::Pool;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    monitor::{Concern, INTERVAL, MAX_INTERVAL, pause_after},
+    monitor::{Finding, INTERVAL, MAX_INTERVAL, pause_after},
     problem::{Problem, Result},
     state::{App, Console},
 };
@@ -51,21 +51,19 @@ pub(crate) struct Frame {
 #[derive(Default, Template)]
 #[template(path = "attention.html")]
 pub(crate) struct Attention {
-    concerns: Vec<Concern>,
+    findings: Vec<Finding>,
 }
 
 impl Attention {
     fn of(console: &Console) -> Self {
-        let mut concerns = console.monitor.concerns();
+        let mut findings = console.monitor.findings();
         if let Some(last) = console.checks.verify.progress().last
             && last.result.as_ref().is_ok_and(|report| report.missing + report.stale > 0)
         {
-            concerns.push(Concern {
-                text: format!("{}: events missing from Kafka, or stale there", last.input.name),
-                path: "/health",
-            });
+            let summary = format!("{}: events missing from Kafka, or stale there", last.input.name);
+            findings.push(Finding::problem(summary, "brewctl outbox verify --since 1h", "/health"));
         }
-        Self { concerns }
+        Self { findings }
     }
 }
 

@@ -65,10 +65,21 @@ impl Decision {
     }
 }
 
-pub(super) async fn redrive(decision: Decision, force: Force) -> anyhow::Result<ExitCode> {
+pub(super) async fn redrive(
+    decision: Decision,
+    force: Force,
+    out_of_order: bool,
+) -> anyhow::Result<ExitCode> {
     let selected = decision.open().await?;
     for Selected { entries, queue } in &selected {
         force.check(async { Ok(queue.objection(entries).await?) }).await?;
+        if !out_of_order && let Some(why) = queue.order_objection(entries).await? {
+            bail!(
+                "{}; pass --out-of-order if that is harmless, also for the topic's readers without an inbox, which \
+                 get a duplicate",
+                printable(&why)
+            );
+        }
     }
     for Selected { entries, mut queue } in selected {
         for batch in batches(&entries) {

@@ -31,13 +31,16 @@ pub(crate) enum Command {
     Show(inspect::Show),
     /// Send dead letters back to their original topics, in order.
     ///
-    /// Consumers skip any event that they have already applied.
+    /// Consumers skip any event that they have already applied. A reader without an inbox sees a duplicate.
     #[command(alias = "retry")]
     Redrive {
         #[command(flatten)]
         decision: decide::Decision,
         #[command(flatten)]
         force: Force,
+        /// Redrive skipped events although their keys have newer records.
+        #[arg(long)]
+        out_of_order: bool,
     },
     /// Discard dead letters permanently and unblock their aggregates.
     #[command(alias = "skip")]
@@ -87,7 +90,14 @@ impl QueueSelector {
             if !databases.is_shop() {
                 operations::internal::refuse_foreign_inbox(&subscription, &kafka).await?;
             }
-            queues.push(Queue::open(&subscription, &kafka).await?);
+            let queue = Queue::open(&subscription, &kafka).await?;
+            if queue.ignored_records > 0 {
+                note(format_args!(
+                    "warning: ignored {} record(s) of {} without Brew's four dead-letter headers",
+                    queue.ignored_records, queue.topic
+                ));
+            }
+            queues.push(queue);
         }
         if queues.is_empty() {
             // A dead letter topic is optional, so it is not an error if a selected consumer has none.
@@ -120,7 +130,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { selector, json } => inspect::list(&selector, json).await,
         Command::Show(args) => inspect::show(args).await,
-        Command::Redrive { decision, force } => decide::redrive(decision, force).await,
+        Command::Redrive { decision, force, out_of_order } => {
+            decide::redrive(decision, force, out_of_order).await
+        }
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,
     }

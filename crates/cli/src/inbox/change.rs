@@ -127,7 +127,7 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
 }
 
 pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<ExitCode> {
-    if control == Control::AcceptGap {
+    if matches!(control, Control::AcceptGap | Control::Unwatch) {
         change.attribution.require_reason(change.dry_run)?;
     }
     let database = change.selector.database().await?;

@@ -4,6 +4,7 @@ mod change;
 mod selector;
 mod status;
 mod verify;
+mod watch;
 
 use std::process::ExitCode;
 
@@ -14,9 +15,16 @@ use crate::target::Target;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Show each consumer's waiting events and gaps, and whether it is paused.
+    /// Show each consumer's waiting events, missing events and gaps, and whether it is paused.
     #[command(aliases = ["list", "parked"])]
     Status(status::Args),
+    /// Register a consumer that has its own Kafka client, so that the console finds the events that it skips.
+    ///
+    /// Run it only after every member of the group uses the inbox. The check starts at the group's committed offsets.
+    /// Running it again replaces the options, and moves no cursor.
+    Watch(watch::Args),
+    /// Stop checking a consumer for skipped events.
+    Unwatch(change::Change),
     /// Try failed events again now. The later events of their keys follow once they are applied.
     #[command(alias = "retry")]
     Redrive(change::Decision),
@@ -27,7 +35,7 @@ pub(crate) enum Command {
     Pause(change::Change),
     /// Continue a paused receiver's deliveries.
     Resume(change::Change),
-    /// Accept that records were lost before the consumer read them, so that the gap is no longer reported.
+    /// Accept that records were lost unread, or could not be checked, so that the gap is no longer reported.
     AcceptGap(change::Change),
     /// Remove a consumer's registration and stored offsets, and keep its ids.
     ///
@@ -46,7 +54,8 @@ pub(crate) enum Command {
     /// Test that a consumer, in any language, applies each event exactly once.
     ///
     /// Starts the command, and sends it duplicates, equal outbox ids from two outboxes and an unreadable record. Then
-    /// locks --table, kills the command while it waits for the lock, and starts it again. Use a scratch database.
+    /// locks --table, kills the command while it waits for the lock, and starts it again. Last, it fails the command's
+    /// transactions for ten seconds. Use a scratch database.
     #[command(after_help = "Example: brewctl inbox selftest --table ratings_seen \
         --count 'select count(*) from ratings_seen where id = $1' -- python3 consume.py")]
     Selftest {
@@ -55,15 +64,18 @@ pub(crate) enum Command {
         #[command(flatten)]
         args: consumer::Args,
     },
-    /// Find the events that a consumer group has passed, but that its inbox lacks, as after a restore.
+    /// Find the events that a consumer group has passed, but that its inbox lacks.
     ///
-    /// Exits with 1 if any are missing, or if there is a gap. With --rewind, the group reads the missing ones again.
+    /// Exits with 1 if any are missing or cannot be judged, or if there is a gap. With --rewind, the group reads the
+    /// missing ones again.
     Verify(verify::Args),
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(args) => status::run(args).await,
+        Command::Watch(args) => watch::run(args).await,
+        Command::Unwatch(args) => change::control(args, Control::Unwatch).await,
         Command::Redrive(decision) => change::decide(decision, Action::Redrive).await,
         Command::Discard(decision) => change::decide(decision, Action::Discard).await,
         Command::Pause(args) => change::control(args, Control::Pause).await,

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use messaging::KafkaOptions;
 use operations::{
     Database, Databases, Pool,
-    internal::{ConsumerStatus, active_consumers, consumer_statuses, open_migrated},
+    internal::{ConsumerStatus, active_consumers, consumer_statuses, open_migrated, watches_in},
 };
 
 use crate::selector::Selector;
@@ -53,7 +53,11 @@ impl ConsumerSelector {
     async fn with_state(database: &Database) -> anyhow::Result<Statuses> {
         let mut pool = Pool::default();
         pool.give_back(database, open_migrated(database).await?);
-        Ok(consumer_statuses(&mut pool, database).await?)
+        let mut statuses = consumer_statuses(&mut pool, database).await?;
+        for watch in watches_in(&mut pool, database).await? {
+            statuses.entry(watch.registration.consumer).or_default().topics = watch.registration.topics;
+        }
+        Ok(statuses)
     }
 
     fn select(&self, database: &Database, mut statuses: Statuses) -> anyhow::Result<Statuses> {

@@ -7,7 +7,10 @@ use comfy_table::ContentArrangement;
 use operations::{
     Pool,
     failures::{Cause, Failure},
-    internal::{ConsumerStatus, NO_PROOF_ADVICE, waiting_failures},
+    internal::{
+        ConsumerStatus, NO_PROOF_ADVICE, Session, waiting_failures,
+        watches::{self, Registration, Unchecked},
+    },
 };
 use serde::Serialize;
 
@@ -17,7 +20,7 @@ use super::selector::ConsumerSelector;
 pub(crate) struct Args {
     #[command(flatten)]
     selector: ConsumerSelector,
-    /// The maximum number of failed events to list for each consumer.
+    /// The maximum number of failed or missing events to list for each consumer.
     #[arg(long, default_value_t = 100)]
     count: u32,
     /// Print JSON, for scripts.
@@ -31,6 +34,53 @@ struct Report {
     #[serde(flatten)]
     status: ConsumerStatus,
     events: Vec<FailedEvent>,
+    watch: Option<WatchReport>,
+}
+
+#[derive(Serialize)]
+struct WatchReport {
+    #[serde(flatten)]
+    registration: Registration,
+    unchecked: Option<Unchecked>,
+    missing: usize,
+    missing_events: Vec<SkippedEvent>,
+}
+
+#[derive(Serialize)]
+struct SkippedEvent {
+    id: String,
+    key: String,
+    position: String,
+}
+
+impl WatchReport {
+    async fn read(session: Session<'_>, count: usize) -> anyhow::Result<Option<Self>> {
+        let Some(watch) = watches::find(session).await? else { return Ok(None) };
+        let events =
+            watches::missing_events(session).await?.into_iter().take(count).map(|event| SkippedEvent {
+                id: event.id.to_string(),
+                key: String::from_utf8_lossy(&event.key).into_owned(),
+                position: event.place.to_string(),
+            });
+
+        Ok(Some(Self {
+            unchecked: watch.unchecked(),
+            missing: watch.missing,
+            missing_events: events.collect(),
+            registration: watch.registration,
+        }))
+    }
+
+    fn show(&self) {
+        field("group", &self.registration.group);
+        if let Some(Unchecked { reason, .. }) = &self.unchecked {
+            field("unchecked", reason);
+        }
+        field("missing", &self.missing.to_string());
+        for SkippedEvent { id, key, position } in &self.missing_events {
+            field("", &format!("event {id}, key {key}, at {position}"));
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -74,10 +124,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else {
         args.selector.all_known(&database).await?
     };
+    let client = database.open().await?;
     for (consumer, status) in statuses {
         let failures = waiting_failures(&mut pool, &database, &consumer, args.count as usize).await?;
         let events = failures.into_iter().map(FailedEvent::new).collect::<anyhow::Result<_>>()?;
-        reports.push(Report { consumer, status, events });
+        let watch = WatchReport::read(Session::new(&client, &consumer), args.count as usize).await?;
+        reports.push(Report { consumer, status, events, watch });
     }
 
     if args.json {
@@ -90,13 +142,18 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(Report { consumer, status, events }: &Report) {
+fn show(Report { consumer, status, events, watch }: &Report) {
     let ConsumerStatus { parked, retrying, queued, bytes, keys_behind_dead_letters, .. } = *status;
-    let registration = if status.is_registered { "registered" } else { "not registered" };
+    let registration = match watch {
+        Some(_) => "watched",
+        None if status.is_registered => "registered",
+        None => "not registered",
+    };
     field("consumer", consumer);
     field("state", if status.is_paused { "paused" } else { registration });
     field("topics", &status.topics.join(", "));
     field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
+    watch.iter().for_each(WatchReport::show);
 
     let backlog: i64 = status.backlog.iter().map(|backlog| backlog.events).sum();
     if backlog > 0 {

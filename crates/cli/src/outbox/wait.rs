@@ -37,7 +37,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         let check = timeout(CHECK_TIMEOUT, outstanding.check()).await;
         let obstacles = check.context("Postgres or Kafka does not answer")??;
         if obstacles.is_empty() {
-            line("all events are applied");
+            report_success(&mut outstanding).await;
             return Ok(ExitCode::SUCCESS);
         }
 
@@ -52,6 +52,20 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// A comparison that fails only causes a warning, because earlier releases needed no access to the records.
+async fn report_success(outstanding: &mut Outstanding<'_>) {
+    let compare = async { anyhow::Ok(timeout(CHECK_TIMEOUT, outstanding.warnings()).await??) };
+    let warnings =
+        compare.await.unwrap_or_else(|error| vec![format!("cannot compare the inboxes: {error:#}")]);
+    if warnings.is_empty() {
+        return line("all events are applied");
+    }
+
+    warnings.iter().for_each(|warning| note(format_args!("warning: {}", printable(warning))));
+    note("After `brewctl inbox watch`, a skipped event makes this command fail.");
+    line("the consumers have read all events, but may have skipped some");
 }
 
 /// The application may write to an outbox that the URL does not reach. The wait would then succeed too early.

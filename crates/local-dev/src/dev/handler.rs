@@ -1,4 +1,4 @@
-//! Parses the values of `--handler`.
+//! Parses the values of `--handler` and `--watch`.
 
 use std::fmt;
 
@@ -38,15 +38,29 @@ impl Handler {
         let url = Url::parse(url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
         let url = url.context("the URL must start with http:// or https://")?;
 
-        let (consumer, topics) = match prefix.split_once(':') {
+        let Reader { consumer, topics } = Reader::parse(prefix, all_topics)?;
+        Ok(Self { consumer, topics, url })
+    }
+}
+
+/// A consumer and its topics.
+pub(super) struct Reader {
+    pub(super) consumer: String,
+    pub(super) topics: Vec<String>,
+}
+
+impl Reader {
+    /// Parses `CONSUMER[:TOPIC,...]`.
+    pub(super) fn parse(text: &str, all_topics: &[String]) -> anyhow::Result<Self> {
+        let (consumer, topics) = match text.split_once(':') {
             Some((consumer, list)) => (consumer, list.split(',').map(str::to_owned).collect()),
-            None => (prefix, all_topics.to_vec()),
+            None => (text, all_topics.to_vec()),
         };
         let consumer = topic_name(consumer).map_err(|rule| anyhow!("for the consumer, {rule}"))?;
         for topic in &topics {
             ensure!(all_topics.contains(topic), "add --topic {topic}");
         }
-        Ok(Self { consumer, topics, url })
+        Ok(Self { consumer, topics })
     }
 }
 

@@ -13,7 +13,7 @@ use cli_common::internal::topic_name;
 use messaging::admin;
 use operations::{
     Database, Pool,
-    internal::consumer_statuses,
+    internal::{consumer_statuses, register_watch, watches::Registration, watches_in},
     topics::{PARTITIONS, TopicNames},
 };
 use tokio::{
@@ -28,7 +28,7 @@ use crate::{
     output::note,
 };
 use children::Children;
-use handler::Handler;
+use handler::{Handler, Reader};
 use programs::Programs;
 use servers::{Addresses, Given};
 pub use workspace::Running;
@@ -40,6 +40,8 @@ const APPLICATION: &str = "app";
 const INTERRUPTED: u8 = 130;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A developer should not wait a minute to learn of a skipped event.
+const WATCH_DELAY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
@@ -53,6 +55,12 @@ pub struct Args {
     /// Post the events to this URL. By default, the consumer is `app` and gets every topic. Can be repeated.
     #[arg(long, requires = "topic", value_name = "[CONSUMER[:TOPIC,...]=]URL")]
     handler: Vec<String>,
+    /// Watch a consumer that has its own Kafka client, as `brewctl inbox watch` does. Can be repeated.
+    #[arg(long, requires = "topic", value_name = "CONSUMER[:TOPIC,...]")]
+    watch: Vec<String>,
+    /// An event type that the watched consumers skip without calling inbox_accept. Can be repeated.
+    #[arg(long, requires = "watch", value_name = "TYPE")]
+    ignore_type: Vec<String>,
     /// Post up to N events per request, as inbox-receiver --batch does.
     #[arg(long, requires = "handler", value_name = "N")]
     batch: Option<usize>,
@@ -77,6 +85,13 @@ fn schema_name(text: &str) -> anyhow::Result<String> {
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let handlers = Handler::parse_all(&args.handler, &args.topic)?;
+    let watched = args.watch.iter().map(|value| Reader::parse(value, &args.topic));
+    let watched: Vec<Reader> = watched.collect::<anyhow::Result<_>>().context("--watch")?;
+    ensure!(
+        watched.iter().all(|reader| handlers.iter().all(|handler| handler.consumer != reader.consumer)),
+        "--watch: a consumer with a --handler needs no watch"
+    );
+
     let workspace = Workspace::open()?;
     let given = Given::from_environment(&workspace)?;
     if !args.topic.is_empty() && !args.yes {
@@ -96,7 +111,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     // A server's start is never cancelled, because the server could then be running without a record of it.
     let result = match servers::start(&workspace, &given, args.schema.as_deref(), &stop).await {
         Ok(addresses) => {
-            let serving = serve(&args, &handlers, &addresses, &workspace, &mut children);
+            let serving = serve(&args, &handlers, &watched, &addresses, &workspace, &mut children);
             stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::from(INTERRUPTED)))
         }
         Err(error) => Err(error),
@@ -124,11 +139,14 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<AbortOnDropHandle
 async fn serve(
     args: &Args,
     handlers: &[Handler],
+    watched: &[Reader],
     addresses: &Addresses,
     workspace: &Workspace,
     children: &mut Children,
 ) -> anyhow::Result<ExitCode> {
-    let consumer = handlers.first().map_or(APPLICATION, |handler| &handler.consumer);
+    let consumer = handlers.first().map(|handler| &handler.consumer);
+    let consumer =
+        consumer.or(watched.first().map(|reader| &reader.consumer)).map_or(APPLICATION, String::as_str);
     let console_port = port_or_free(workspace.previous_port(CONSOLE_URL))?;
     let console_url = format!("http://127.0.0.1:{console_port}");
     let token = workspace.save_variables(addresses, consumer, &console_url)?;
@@ -137,6 +155,9 @@ async fn serve(
     let programs = Programs { addresses, token: &token };
     programs.migrate().await?;
     create_missing_topics(&addresses.brokers.value, &args.topic).await?;
+    for reader in watched {
+        watch(reader, &args.ignore_type, addresses).await.context("--watch")?;
+    }
 
     children.start("outbox-publisher", programs.publisher()?)?;
     children.start("the console", programs.console(console_port)?)?;
@@ -171,6 +192,29 @@ async fn create_missing_topics(brokers: &str, topics: &[String]) -> anyhow::Resu
         let names = TopicNames { events: &missing, consumers: &[], outboxes: &[] };
         operations::topics::create_or_explain(&kafka, &names, PARTITIONS, None).await?;
     }
+    Ok(())
+}
+
+/// Keeps the group and the id header of an earlier `brewctl inbox watch`.
+async fn watch(reader: &Reader, ignored_types: &[String], addresses: &Addresses) -> anyhow::Result<()> {
+    let database = Database::at(&addresses.database.value)?;
+    let mut earlier =
+        watches_in(&mut Pool::default(), &database).await?.into_iter().map(|watch| watch.registration);
+    let earlier = earlier.find(|registration| registration.consumer == reader.consumer);
+
+    let registration = Registration {
+        consumer: reader.consumer.clone(),
+        group: earlier.as_ref().map_or(&reader.consumer, |earlier| &earlier.group).clone(),
+        topics: reader.topics.clone(),
+        id_header: earlier.map_or(events::header::EVENT_ID.to_owned(), |earlier| earlier.id_header),
+        ignored_types: ignored_types.to_vec(),
+        delay: WATCH_DELAY,
+    };
+    let kafka = kafka_options(&addresses.brokers.value)?;
+    register_watch(&database, &kafka, &registration, database::Decider { who: "brewctl dev", why: "" })
+        .await?;
+
+    note(format_args!("{:<9} {}: {}, watched", "consumer", reader.consumer, reader.topics.join(", ")));
     Ok(())
 }
 

@@ -1,6 +1,6 @@
-//! Pauses, resumes and retires a consumer, retires one of its topics, and accepts its gaps.
+//! Pauses, resumes, unwatches and retires a consumer, retires one of its topics, and accepts its gaps.
 
-use inbox::internal::{Session, consumer_status};
+use inbox::internal::{Session, consumer_status, watches};
 use messaging::{Group, KafkaOptions};
 use outbox::Decider;
 use tokio_postgres::types::Type;
@@ -16,6 +16,15 @@ const SET_PAUSED: &str = "update inbox_consumers set is_paused = $2 where consum
 const ACCEPT_GAPS: &str = "
     update inbox_offsets set gap = null
      where consumer = $1 and format('%s/%s: %s', topic, partition, gap) = any ($2)";
+
+const ACCEPT_UNCHECKED: &str = "
+    update inbox_cursors set gap = null
+     where consumer = $1 and format('%s/%s, from offset %s: %s', topic, partition, gap_start, gap) = any ($2)";
+
+const UNWATCH: &str = "
+    with cursors as (delete from inbox_cursors where consumer = $1),
+         missing as (delete from inbox_missing where consumer = $1)
+    delete from inbox_watches where consumer = $1";
 
 const RETIRE: &str = "
     with offsets as (delete from inbox_offsets where consumer = $1)
@@ -41,6 +50,8 @@ pub enum Control {
     AcceptGap,
     /// Remove the registration and the offsets, and keep the ids.
     Retire,
+    /// Stop checking for skipped events.
+    Unwatch,
 }
 
 impl Control {
@@ -50,6 +61,7 @@ impl Control {
             Self::Resume => "resume",
             Self::AcceptGap => "accept-gap",
             Self::Retire => "retire",
+            Self::Unwatch => "unwatch",
         }
     }
 }
@@ -86,7 +98,10 @@ pub async fn control_in_database(
     let tx = database::session::begin(&mut client).await?;
     let session = Session::new(tx.client(), consumer);
     let status = consumer_status(session).await?;
-    let gaps = status.gaps.join("; ");
+    let watch = watches::find(session).await?;
+    let unchecked = watch.as_ref().map(|watch| watch.gaps.clone()).unwrap_or_default();
+    let missing = watch.as_ref().map_or(0, |watch| watch.missing);
+    let gaps = [status.gaps.as_slice(), &unchecked].concat().join("; ");
 
     let effect = match control {
         Control::Pause | Control::Resume if !status.is_registered => {
@@ -99,6 +114,10 @@ pub async fn control_in_database(
         Control::Retire if status.waiting() > 0 => Err(format!(
             "{consumer} has {} waiting event(s); redrive, discard or export them first",
             status.waiting()
+        )),
+        Control::Unwatch if watch.is_none() => Err(format!("{consumer} is not watched")),
+        Control::Unwatch => Ok(format!(
+            "{consumer} is no longer checked. Its {missing} missing event(s) remain only as dead letters."
         )),
         Control::Retire => {
             Ok(format!("{consumer} loses its registration and its offsets, and keeps its ids."))
@@ -114,6 +133,14 @@ pub async fn control_in_database(
         Control::Pause | Control::Resume => session.query(SET_PAUSED, &[(&is_paused, Type::BOOL)]).await?,
         Control::AcceptGap => session.query(ACCEPT_GAPS, &[(&status.gaps, Type::TEXT_ARRAY)]).await?,
         Control::Retire => session.query(RETIRE, &[]).await?,
+        Control::Unwatch => Vec::new(),
+    };
+    match control {
+        Control::AcceptGap if watch.is_some() => {
+            session.query(ACCEPT_UNCHECKED, &[(&unchecked, Type::TEXT_ARRAY)]).await?
+        }
+        Control::Retire | Control::Unwatch if watch.is_some() => session.query(UNWATCH, &[]).await?,
+        _ => Vec::new(),
     };
 
     let subject = if control == Control::AcceptGap { gaps.as_str() } else { "" };
@@ -168,8 +195,12 @@ pub async fn retire_topic(
 
 /// Fails if one of the consumer's groups has members.
 pub(super) async fn refuse_members(session: Session<'_>, kafka: &KafkaOptions) -> Result<()> {
+    let mut names = Vec::from_iter(watches::find(session).await?.map(|watch| watch.registration.group));
     for row in session.query(GROUPS, &[]).await? {
-        let name: &str = row.try_get("name")?;
+        names.push(row.try_get("name")?);
+    }
+
+    for name in &names {
         if Group::new(kafka, name)?.has_members(name).await? {
             return Err(Error::Invalid(format!(
                 "the group {name} has members; stop them, and wait for their session timeout"
@@ -179,7 +210,7 @@ pub(super) async fn refuse_members(session: Session<'_>, kafka: &KafkaOptions) -
     Ok(())
 }
 
-pub(super) async fn audit(
+pub(crate) async fn audit(
     session: Session<'_>,
     action: &str,
     subject: &str,

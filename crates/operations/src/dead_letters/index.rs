@@ -14,7 +14,9 @@ use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, admin, internal:
 use tokio_postgres::{Client, Row, types::Type};
 
 use super::{REDRIVE_BATCH, Subscription, TIMEOUT, envelope};
-use crate::{Result, error::Context, spool::hash, timestamp, verify::inbox::NumberedIds};
+use crate::{
+    Result, error::Context, spool::hash, timestamp, verify::inbox::NumberedIds, watch::SKIPPED_REASON,
+};
 
 const BATCH_BYTES: usize = 8 << 20;
 
@@ -68,6 +70,8 @@ pub struct Entry {
     written_at: SystemTime,
     /// Whether the record only waits behind an earlier dead letter.
     pub(super) is_blocked: bool,
+    /// Whether the console wrote it, because the consumer had skipped a record that has a key.
+    pub(super) was_skipped: bool,
 }
 
 impl Entry {
@@ -88,6 +92,7 @@ impl Entry {
             attempts: 1,
             written_at: timestamp::parse(&letter.at).unwrap_or(UNIX_EPOCH),
             is_blocked: is_blocked_reason(&letter.reason),
+            was_skipped: letter.reason.starts_with(SKIPPED_REASON) && !received.key.is_empty(),
         }
     }
 
@@ -143,6 +148,13 @@ pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<Ran
     Ok(RangeReader::new(kafka, topic, &from, &to))
 }
 
+/// The result of [`read`].
+pub(super) struct Index {
+    pub(super) unresolved: Vec<Entry>,
+    /// The number of records that lack the headers of a dead letter.
+    pub(super) ignored: usize,
+}
+
 /// Returns the unresolved dead letters of `subscription`, in the order of their original records.
 ///
 /// Only a record's latest dead letter counts. An earlier one is a duplicate, or its redrive has failed again.
@@ -153,15 +165,17 @@ pub(super) async fn read(
     client: &Client,
     kafka: &KafkaOptions,
     subscription: &Subscription,
-) -> Result<Vec<Entry>> {
+) -> Result<Index> {
     let topic = subscription.dead_letter_topic();
+    let mut all_ignored = 0;
     let mut unresolved = BTreeMap::<Identity, Entry>::new();
     let mut reader = whole_topic(kafka, &topic).await?;
     let session = Session::new(client, &subscription.consumer);
     let holds = positions(&session.query(HOLDS, &[(&subscription.topic, Type::TEXT)]).await?)?;
 
     while let Some(records) = reader.next_verbatim().await? {
-        let Parsed { entries, origins, healing } = parse(records, subscription);
+        let Parsed { entries, origins, healing, ignored } = parse(records, subscription);
+        all_ignored += ignored;
         let applied = healing.in_inbox(session).await?;
         let partitions: Vec<i32> = entries.iter().map(|entry| entry.partition).collect();
         let offsets: Vec<i64> = entries.iter().map(|entry| entry.offset).collect();
@@ -191,7 +205,7 @@ pub(super) async fn read(
     if unresolved.values().any(|entry| entry.origin_offset != entry.identity.offset) {
         count_attempts(&mut unresolved, whole_topic(kafka, &topic).await?, subscription).await?;
     }
-    Ok(unresolved.into_values().collect())
+    Ok(Index { unresolved: unresolved.into_values().collect(), ignored: all_ignored })
 }
 
 /// This is a second pass, because the first one forgets each dead letter that was redriven.
@@ -220,6 +234,7 @@ struct Parsed {
     origins: Vec<String>,
     /// The ids of the entries whose events can be applied without a redrive.
     healing: NumberedIds,
+    ignored: usize,
 }
 
 fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
@@ -240,7 +255,10 @@ fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
                 parsed.entries.push(entry);
                 parsed.origins.push(letter.origin.to_string());
             }
-            None => tracing::warn!(%place, "skipping a record that is not a Brew dead letter"),
+            None => {
+                tracing::warn!(%place, "skipping a record that is not a Brew dead letter");
+                parsed.ignored += 1;
+            }
         }
     }
     parsed

@@ -253,6 +253,9 @@ pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames>
     if has_receiver_tables(tx.client()).await? {
         active.extend(query_names(tx.client(), "select array(select consumer from inbox_consumers)").await?);
     }
+    if can_read(tx.client(), "inbox_watches").await? {
+        active.extend(query_names(tx.client(), "select array(select consumer from inbox_watches)").await?);
+    }
 
     tx.commit().await?;
     Ok(ConsumerNames { active, retired })

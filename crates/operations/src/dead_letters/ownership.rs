@@ -7,7 +7,7 @@ use super::{Subscription, consumer_names};
 use crate::{
     Error, Result,
     consumers::can_read,
-    verify::inbox::{ID_HEADERS, compare_inbox},
+    verify::inbox::{Matching, compare_inbox},
 };
 
 /// The number of records before each committed offset that are compared with the inbox.
@@ -58,5 +58,8 @@ async fn has_inbox_elsewhere(
 
     let to = group.committed(topics).await?.offsets;
     let from = group.starts(topics).await?.zip(&to, |start, end| start.max(end - SAMPLE_RECORDS));
-    Ok(!compare_inbox(client, kafka, subscription, ID_HEADERS, &from, &to).await?.missing.is_empty())
+    Ok(!compare_inbox(client, kafka, subscription, &Matching::default(), &from, &to)
+        .await?
+        .missing
+        .is_empty())
 }

@@ -19,7 +19,7 @@ use tokio_postgres::Client;
 
 use super::{
     Subscription, TIMEOUT, envelope,
-    index::{self, Entry, Position, batches, whole_topic},
+    index::{self, Entry, Index, Position, batches, whole_topic},
     position,
     waiting_rows::{self, Original},
 };
@@ -53,6 +53,9 @@ pub struct Queue {
     /// Whether the consumer is a receiver that keeps waiting events in its database.
     #[doc(hidden)]
     pub is_receiver: bool,
+    /// The number of records in the topic that lack the headers of a dead letter.
+    #[doc(hidden)]
+    pub ignored_records: usize,
     /// The dead letters that are neither in `letters` nor selected.
     pub(crate) unread: Vec<Entry>,
     /// More about the dead letters that were last loaded, by their positions.
@@ -81,10 +84,12 @@ impl Queue {
     pub async fn open(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
         let client = subscription.database.open().await?;
         let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
+        let Index { unresolved, ignored } = index::read(&client, kafka, subscription).await?;
         Ok(Self {
             topic: subscription.dead_letter_topic(),
             letters: Vec::new(),
-            unread: index::read(&client, kafka, subscription).await?,
+            unread: unresolved,
+            ignored_records: ignored,
             loaded: HashMap::new(),
             waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
             is_receiver: is_receiver(Session::new(&client, &consumer)).await?,
@@ -170,6 +175,50 @@ impl Queue {
             }
         }
         Ok(false)
+    }
+
+    /// Returns why the skipped events among `entries` need `--out-of-order`: one of their keys has a newer record that
+    /// is not selected.
+    #[doc(hidden)]
+    pub async fn order_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
+        let topic = self.event_topic.as_str();
+        // `entries` are in the order of their offsets, and the last value for a key replaces the earlier ones.
+        let skipped = entries.iter().rev().filter(|entry| entry.was_skipped).map(|entry| entry.identity);
+        let oldest: HashMap<_, _> =
+            skipped.clone().map(|one| ((one.partition, one.key), one.offset)).collect();
+        if oldest.is_empty() {
+            return Ok(None);
+        }
+
+        let selected: BTreeSet<Position> = entries.iter().map(Entry::first_position).collect();
+        let from: Offsets = skipped.map(|one| (topic, one.partition, one.offset)).collect();
+        let ranges = messaging::admin::offsets(&self.kafka, topic, TIMEOUT).await?;
+        let read =
+            (0..).zip(ranges).filter(|(partition, _)| from.iter().any(|(_, found, _)| found == *partition));
+        let to: Offsets = read.clone().map(|(partition, range)| (topic, partition, range.end)).collect();
+        if read.clone().any(|(partition, range)| from.get(topic, partition) < range.start) {
+            return Ok(Some(format!(
+                "Kafka has deleted records of {topic} that may be newer than a skipped event"
+            )));
+        }
+
+        let mut reader = RangeReader::new(&self.kafka, topic, &from, &to);
+        while let Some(records) = reader.next_batch().await? {
+            for record in records {
+                let Place { partition, offset, .. } = record.first_place();
+                let is_newer =
+                    oldest.get(&(partition, hash(&record.key))).is_some_and(|oldest| *oldest < offset);
+                if is_newer && !selected.contains(&Position { partition, offset }) {
+                    return Ok(Some(format!(
+                        "the key {:.200} has a newer record at {}, so {} would apply its skipped event out of order",
+                        String::from_utf8_lossy(&record.key),
+                        record.place(),
+                        self.consumer
+                    )));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Returns a warning if one of `letters` is so old that another consumer may have pruned its id.

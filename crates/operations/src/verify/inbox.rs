@@ -1,19 +1,30 @@
 //! Finds the events that a consumer group has passed, but that are not in its inbox, waiting or dead letters. A restore
-//! of the consumer's database leaves such events.
+//! of the consumer's database leaves such events, and so does a Kafka client that gives up on a record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use events::{Envelope, Place, header};
-use inbox::internal::Session;
-use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, Received};
+use inbox::internal::{
+    Session,
+    watches::{MissingEvent, Registration},
+};
+use messaging::{DeadLetter, Group, KafkaOptions, Offsets, RangeReader, Received, admin};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use crate::{
-    Error, Result,
+    Result,
     consumers::is_receiver,
-    dead_letters::{Subscription, index::whole_topic},
+    dead_letters::{Subscription, TIMEOUT},
+    watch::SKIPPED_REASON,
 };
+
+const MAX_KEY_BYTES: usize = 255;
+/// This many of each partition's newest dead letters are read first. They usually explain every recent record.
+const RECENT_DEAD_LETTERS: i64 = 1000;
 
 /// A consumer may store an event under any of its ids, and with or without its outbox id.
 const STORED: &str = "
@@ -30,7 +41,48 @@ const WAITING: &str = "
                                  where w.event_id = id.event_id and (w.consumer = $1) is true offset 0))";
 
 /// The headers in which producers usually put an event's id.
-pub const ID_HEADERS: &[&str] = &[header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID];
+pub(crate) const ID_HEADERS: &[&str] = &[header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID];
+
+/// Which ids a consumer stores.
+pub struct Matching {
+    /// An event is applied if the inbox has the id from one of these headers.
+    pub id_headers: Vec<String>,
+    /// The event types that the consumer skips without storing their ids.
+    pub ignored_types: Vec<String>,
+}
+
+impl Default for Matching {
+    fn default() -> Self {
+        Self {
+            id_headers: ID_HEADERS.iter().map(|name| (*name).to_owned()).collect(),
+            ignored_types: Vec::new(),
+        }
+    }
+}
+
+impl Matching {
+    /// The ids of a watched consumer.
+    pub fn of(registration: &Registration) -> Self {
+        Self {
+            id_headers: vec![registration.id_header.clone()],
+            ignored_types: registration.ignored_types.clone(),
+        }
+    }
+
+    fn ids<'a>(&'a self, record: &'a Received) -> impl Iterator<Item = Uuid> + 'a {
+        self.id_headers
+            .iter()
+            .filter_map(|id_header| inbox::internal::id_in(id_header, |name| record.header(name)))
+    }
+
+    fn ignores(&self, record: &Received) -> bool {
+        self.ignored_types.iter().any(|ignored| ignored == event_type(record))
+    }
+}
+
+fn event_type(record: &Received) -> &str {
+    record.header(header::EVENT_TYPE).or(record.header(header::CLOUDEVENTS_TYPE)).unwrap_or("unknown")
+}
 
 /// The result of [`compare_inbox`].
 #[derive(Default)]
@@ -39,18 +91,62 @@ pub struct Comparison {
     pub applied: u64,
     /// The event types of those records.
     pub applied_types: BTreeSet<String>,
+    /// The offset of the first of those records in each partition.
+    pub(crate) first_applied: BTreeMap<i32, i64>,
     /// The number of records that are stored as a receiver's waiting events.
     pub waiting: u64,
     /// The number of records that were not checked.
     pub without_id: usize,
-    /// The type of each missing event, by its position.
-    pub missing: BTreeMap<Place, String>,
+    /// How many of those have no dead letter, in each partition that has any.
+    pub(crate) unexplained_without_id: BTreeMap<i32, usize>,
+    /// The missing events, by their positions.
+    pub missing: BTreeMap<Place, Missing>,
+}
+
+/// A record whose event is missing.
+pub struct Missing {
+    /// Identifies the event.
+    pub event: MissingEvent,
+    /// The event's type, or `unknown`.
+    pub event_type: String,
+    pub(crate) is_redriven: bool,
 }
 
 impl Comparison {
     /// Whether there were records, and none of them had an id.
     pub fn lacks_ids(&self) -> bool {
         self.without_id > 0 && self.applied == 0 && self.waiting == 0 && self.missing.is_empty()
+    }
+
+    fn add_applied(&mut self, record: &Received) {
+        self.applied += 1;
+        self.applied_types.insert(format!("{:.200}", event_type(record)));
+        self.first_applied.entry(record.partition).or_insert(record.offset);
+    }
+
+    fn add_unapplied(&mut self, record: &Received, id: Option<Uuid>) {
+        let Some(id) = id else {
+            self.without_id += 1;
+            *self.unexplained_without_id.entry(record.partition).or_default() += 1;
+            return;
+        };
+
+        let key = record.key.iter().copied().take(MAX_KEY_BYTES).collect();
+        let missing = Missing {
+            event: MissingEvent { place: record.place(), id, outbox_id: record.outbox_id(), key },
+            event_type: format!("{:.200}", event_type(record)),
+            is_redriven: record.first_place() != record.place(),
+        };
+        self.missing.insert(record.place(), missing);
+    }
+
+    fn explain_without_id(&mut self, partition: i32) {
+        self.unexplained_without_id.entry(partition).and_modify(|count| *count -= 1);
+        self.unexplained_without_id.retain(|_, count| *count > 0);
+    }
+
+    fn is_explained(&self) -> bool {
+        self.missing.is_empty() && self.unexplained_without_id.is_empty()
     }
 }
 
@@ -59,7 +155,7 @@ pub async fn compare_inbox(
     client: &Client,
     kafka: &KafkaOptions,
     subscription: &Subscription,
-    id_headers: &[&'static str],
+    matching: &Matching,
     from: &Offsets,
     to: &Offsets,
 ) -> Result<Comparison> {
@@ -68,39 +164,91 @@ pub async fn compare_inbox(
 
     let mut found = Comparison::default();
     let mut reader = RangeReader::new(kafka, &subscription.topic, from, to);
-    while let Some(mut records) = reader.next_batch().await? {
-        found.without_id += records.extract_if(.., |record| ids(record, id_headers).next().is_none()).count();
-        let numbered = NumberedIds::of(&records, id_headers);
+    while let Some(records) = reader.next_batch().await? {
+        let numbered = NumberedIds::of(&records, matching);
         // In the other order, an event that is applied between the two queries would seem to be missing.
         let waiting = if can_wait { numbered.query(session, WAITING).await? } else { BTreeSet::new() };
         let stored = numbered.in_inbox(session).await?;
 
         for (number, record) in (0..).zip(&records) {
-            let event_type = record.header(header::EVENT_TYPE).or(record.header(header::CLOUDEVENTS_TYPE));
-            let event_type = format!("{:.200}", event_type.unwrap_or("unknown"));
             if stored.contains(&number) {
-                found.applied += 1;
-                found.applied_types.insert(event_type);
+                found.add_applied(record);
             } else if waiting.contains(&number) {
                 found.waiting += 1;
-            } else {
-                found.missing.insert(record.place(), event_type);
+            } else if !matching.ignores(record) {
+                found.add_unapplied(record, matching.ids(record).next());
             }
         }
     }
-    if found.missing.is_empty() {
-        return Ok(found);
-    }
-    let mut dead_letters = match whole_topic(kafka, &subscription.dead_letter_topic()).await {
-        Err(Error::Kafka(messaging::Error::NoTopic(_))) => return Ok(found),
-        reader => reader?,
-    };
-    while let Some(records) = dead_letters.next_batch().await? {
-        for letter in records.into_iter().filter_map(DeadLetter::read) {
-            found.missing.remove(&letter.origin);
-        }
+
+    if !found.is_explained() {
+        remove_dead_lettered(&mut found, kafka, subscription, matching, from, to).await?;
     }
     Ok(found)
+}
+
+/// Removes the records that the consumer itself has dead-lettered. A checker's dead letter explains nothing.
+async fn remove_dead_lettered(
+    found: &mut Comparison,
+    kafka: &KafkaOptions,
+    subscription: &Subscription,
+    matching: &Matching,
+    from: &Offsets,
+    to: &Offsets,
+) -> Result<()> {
+    let topic = subscription.dead_letter_topic();
+    let ranges = match admin::offsets(kafka, &topic, TIMEOUT).await {
+        Err(messaging::Error::NoTopic(_)) => return Ok(()),
+        ranges => ranges?,
+    };
+    let starts: Offsets =
+        (0..).zip(&ranges).map(|(partition, range)| (&*topic, partition, range.start)).collect();
+    let ends: Offsets =
+        (0..).zip(&ranges).map(|(partition, range)| (&*topic, partition, range.end)).collect();
+    let recent = starts.zip(&ends, |start, end| start.max(end - RECENT_DEAD_LETTERS));
+
+    let was_compared = |Place { topic, partition, offset }: &Place| {
+        *topic == subscription.topic
+            && (from.get(topic, *partition)..to.get(topic, *partition)).contains(offset)
+    };
+    let mut without_id = BTreeSet::new();
+    for part in [&recent..&ends, &starts..&recent] {
+        let mut reader = RangeReader::new(kafka, &topic, part.start, part.end);
+        while let Some(records) = reader.next_batch().await? {
+            for DeadLetter { received, reason, origin, .. } in
+                records.into_iter().filter_map(DeadLetter::read)
+            {
+                if reason.starts_with(SKIPPED_REASON) || !was_compared(&origin) {
+                    continue;
+                }
+                let lacks_id = matching.ids(&received).next().is_none() && !matching.ignores(&received);
+                if found.missing.remove(&origin).is_none() && lacks_id && without_id.insert(origin.clone()) {
+                    found.explain_without_id(origin.partition);
+                }
+            }
+        }
+        if found.is_explained() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// When the consumer stored the oldest id that the inbox still has.
+pub(crate) async fn oldest_id_time(session: Session<'_>) -> Result<Option<SystemTime>> {
+    let sql = "select min(processed_at) from processed_outbox_ids where consumer = $1";
+    Ok(session.query(sql, &[]).await?[0].try_get(0)?)
+}
+
+/// The first offsets whose records are newer than the inbox's oldest id. Their ids cannot have been pruned.
+pub(crate) async fn after_oldest_id(
+    session: Session<'_>,
+    group: &Group,
+    topics: &[String],
+) -> Result<Offsets> {
+    let Some(oldest) = oldest_id_time(session).await? else { return Ok(group.ends(topics).await?) };
+    let unix_ms = oldest.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+    Ok(group.at_time(topics, unix_ms).await?)
 }
 
 /// Returns an envelope for each of `id_headers` that the record has.
@@ -108,10 +256,6 @@ pub(crate) fn envelopes(record: &Received, id_headers: &[&'static str]) -> impl 
     id_headers
         .iter()
         .filter_map(|name| inbox::envelope_by_event_id(name, |name| record.header(name), None).ok())
-}
-
-fn ids(record: &Received, id_headers: &[&'static str]) -> impl Iterator<Item = Uuid> {
-    envelopes(record, id_headers).map(|event| event.event_id.0)
 }
 
 /// Event ids to look up, each with the number of its record in a batch.
@@ -123,10 +267,10 @@ pub(crate) struct NumberedIds {
 }
 
 impl NumberedIds {
-    fn of(records: &[Received], id_headers: &[&'static str]) -> Self {
+    fn of(records: &[Received], matching: &Matching) -> Self {
         let mut numbered = Self::default();
         for (number, record) in (0..).zip(records) {
-            for id in ids(record, id_headers) {
+            for id in matching.ids(record) {
                 numbered.push(number, record.outbox_id(), id);
             }
         }

@@ -6,5 +6,6 @@
 pub(crate) mod gaps;
 pub(crate) mod inbox;
 pub mod outbox;
+pub(crate) mod unapplied;
 
 pub use crate::{compat::*, shop::verify::*};

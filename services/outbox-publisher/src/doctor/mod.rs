@@ -12,6 +12,7 @@ mod query;
 mod replication;
 mod report;
 mod tables;
+mod watches;
 
 use std::{
     collections::BTreeSet,

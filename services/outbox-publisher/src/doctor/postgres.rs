@@ -15,7 +15,7 @@ use super::{
     query::texts,
     replication,
     report::Report,
-    tables,
+    tables, watches,
 };
 use crate::{
     migrate::{HIDDEN_TABLE_FIX, schema},
@@ -104,6 +104,11 @@ impl<'s> Checker<'s> {
         let connector = self.all.connectors.get(&outbox.name);
         let session = settings.direct_session(source);
         if !connector::check(&mut connections.direct, &session, connector, topics, report).await? {
+            return Ok(());
+        }
+        let has_watches = watches::check(&connections.direct, &settings.kafka, report).await?;
+        if has_watches && outbox::is_inbox_only(&connections.direct).await? {
+            report.warning("there is an inbox, but no outbox", "give this database only to the console");
             return Ok(());
         }
         if !tables::are_usable(&connections.direct, schema(source).as_deref(), report).await? {

@@ -1,0 +1,73 @@
+//! `brewctl inbox watch`.
+
+use std::{process::ExitCode, time::Duration};
+
+use anyhow::ensure;
+use clap::builder::NonEmptyStringValueParser;
+use cli_common::{
+    internal::topic_name,
+    output::{line, note, printable},
+};
+use events::header;
+use operations::{
+    Databases,
+    internal::{register_watch, watches::Registration},
+};
+
+use crate::{attribution::Attribution, selector::Selector};
+
+/// The inbox must still have the ids when their records are compared.
+const MAX_DELAY: Duration = Duration::from_hours(6);
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    databases: Selector,
+    /// The consumer's name in the inbox.
+    #[arg(long, value_parser = topic_name)]
+    of: String,
+    /// A topic that the consumer reads. Can be repeated.
+    #[arg(long, required = true, value_parser = topic_name)]
+    topic: Vec<String>,
+    /// The Kafka consumer group, if it has another name.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// The header whose value the consumer passes to inbox_accept.
+    #[arg(long, value_name = "NAME", default_value = header::EVENT_ID, value_parser = NonEmptyStringValueParser::new())]
+    id_header: String,
+    /// An event type that the consumer skips without calling inbox_accept. Can be repeated.
+    #[arg(long, value_name = "TYPE")]
+    ignore_type: Vec<String>,
+    /// How long after its offset commit an event may still take effect, from 1s to 6h.
+    #[arg(long, default_value = "1m", value_parser = humantime::parse_duration)]
+    delay: Duration,
+    #[command(flatten)]
+    attribution: Attribution,
+}
+
+pub(super) async fn run(mut args: Args) -> anyhow::Result<ExitCode> {
+    ensure!((Duration::from_secs(1)..=MAX_DELAY).contains(&args.delay), "--delay must be from 1s to 6h");
+    let database = args.databases.inbox(Some(&args.of)).await?;
+    let kafka = args.databases.target.kafka_for(&Databases::Own(vec![database.clone()]))?;
+
+    args.topic.sort();
+    args.topic.dedup();
+    let registration = Registration {
+        group: args.group.unwrap_or_else(|| args.of.clone()),
+        consumer: args.of,
+        topics: args.topic,
+        id_header: args.id_header,
+        ignored_types: args.ignore_type,
+        delay: args.delay,
+    };
+    let warnings = register_watch(&database, &kafka, &registration, args.attribution.decider()).await?;
+
+    warnings.iter().for_each(|warning| note(format_args!("warning: {}", printable(warning))));
+    line(format_args!(
+        "{} is watched in {}. A running console checks each record {} after the group has passed it.",
+        registration.consumer,
+        printable(&database.name),
+        humantime::format_duration(args.delay)
+    ));
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,46 @@
+//! `brewctl status`, which prints the console's findings without a running console.
+
+use std::process::ExitCode;
+
+use brew_console::internal::{Finding, Report, check_once};
+use cli_common::output::{line, note, printable, verdict};
+
+use crate::{console::monitored_databases, outbox::PipelineSelector};
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    selector: PipelineSelector,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let databases = monitored_databases(&args.selector).await?;
+    let kafka = args.selector.target().kafka_for(&databases)?;
+    let report =
+        check_once(&databases, &kafka, || note("waiting to see whether the backlogs move ...")).await;
+
+    if args.json {
+        line(serde_json::to_string_pretty(&report)?);
+    } else {
+        show(&report);
+    }
+    Ok(if report.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn show(Report { outboxes, consumers, findings }: &Report) {
+    for Finding { level, summary, detail, command, .. } in findings {
+        line(printable(&format!("{:<10} {summary}", level.label())));
+        detail.iter().for_each(|detail| line(printable(&format!("{:<10} {detail}", ""))));
+        line(printable(&format!("{:<10} next: {command}", "")));
+    }
+
+    let result = match findings.len() {
+        0 => "nothing needs attention".to_owned(),
+        count => format!("{count} finding(s)"),
+    };
+    let summary = format!("{} outbox(es), {} consumer(s): {result}", outboxes.len(), consumers.len());
+    line(verdict(&summary, findings.is_empty()));
+}

@@ -1,0 +1,1 @@
+drop table inbox_watches, inbox_cursors, inbox_missing;

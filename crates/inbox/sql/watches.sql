@@ -1,0 +1,12 @@
+-- Lists the watched consumers. The placeholder stands for is_missing.sql.
+select consumer, consumer_group, topics, id_header, ignored_types, delay_ms, problem,
+       checked_until is not null as was_checked,
+       date_part('epoch', now() - coalesce(checked_until, registered_at)) as age_seconds,
+       array(select format('%s/%s, from offset %s: %s', topic, partition, gap_start, gap) from inbox_cursors c
+              where c.consumer = w.consumer and gap is not null order by topic, partition) as gaps,
+       missing.events as missing,
+       date_part('epoch', now() - missing.oldest) as missing_seconds
+  from inbox_watches w,
+       lateral (select count(*) as events, min(found_at) as oldest from inbox_missing m
+                 where m.consumer = w.consumer and :is_missing) missing
+ order by consumer

@@ -1,0 +1,188 @@
+//! Registers a consumer, so that the console checks it.
+
+use std::time::Duration;
+
+use events::Place;
+use inbox::internal::{
+    Session,
+    watches::{self, Registration},
+};
+use messaging::{Group, KafkaOptions, Offsets, admin};
+use outbox::Decider;
+use tokio_postgres::{Client, types::Type};
+
+use super::{
+    Logs,
+    cursors::{self, Change, Cursor, committed},
+    survey,
+};
+use crate::{
+    Database, Error, Result,
+    consumers::{can_read, control::audit, is_receiver},
+    dead_letters::Subscription,
+    error::Context,
+    topics::{PARTITIONS, TopicNames, create_or_explain},
+    verify::inbox::{Matching, compare_inbox, oldest_id_time},
+};
+
+/// The number of records before each committed offset that are compared at a registration.
+const SAMPLE_RECORDS: i64 = 2500;
+const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
+
+const EARLIER_LOSS: &str =
+    "events from before the registration are missing; `brewctl inbox verify --since TIME` lists them";
+
+const REGISTER: &str = "
+    with removed as (delete from inbox_cursors where consumer = $1 and topic <> all ($3))
+    insert into inbox_watches (consumer, consumer_group, topics, id_header, ignored_types, delay_ms)
+    values ($1, $2, $3, $4, $5, $6)
+        on conflict (consumer) do update
+       set (consumer_group, topics, id_header, ignored_types, delay_ms) = ($2, $3, $4, $5, $6)";
+
+/// Creates or replaces a watch, and returns warnings for the operator. No existing cursor moves.
+pub async fn register_watch(
+    database: &Database,
+    kafka: &KafkaOptions,
+    registration: &Registration,
+    decider: Decider<'_>,
+) -> Result<Vec<String>> {
+    let Registration { consumer, group: group_name, topics, .. } = registration;
+    let mut client = database.open().await?;
+    if !can_read(&client, "inbox_watches").await? {
+        return Err(Error::Invalid(format!(
+            "cannot read inbox_watches in {}; check the URL, or run `brewctl migrate --inbox --no-outbox` with \
+             --operator-role",
+            database.name
+        )));
+    }
+
+    let session = Session::new(&client, consumer);
+    let group = Group::new(kafka, group_name)?;
+    let logs = survey(&group, topics).await?;
+    if is_receiver(session).await? || group.is_tracked(topics).await? {
+        return Err(Error::Invalid(format!(
+            "{consumer} stores its offsets in its database, and needs no watch"
+        )));
+    }
+
+    let earlier = watches::find(session).await?.map(|watch| watch.registration);
+    let has_ids = oldest_id_time(session).await?.is_some();
+    create_dead_letter_topics(kafka, registration).await?;
+    if earlier.as_ref() != Some(registration) {
+        let losses = compare_sample(&client, database, kafka, registration, &logs, has_ids).await?;
+        store(&mut client, registration, &logs, &losses, decider).await?;
+    }
+
+    let mut warnings = Vec::new();
+    if logs.values().all(|log| committed(log).is_none()) {
+        warnings.push(format!(
+            "the group {group_name} has no offsets; check --group, unless the consumer is new"
+        ));
+    } else if !has_ids {
+        warnings.push(format!(
+            "the inbox has no id of {consumer}; check --of, unless it has just adopted the inbox"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Returns the positions of the recent events that are missing after an applied one. Fails if the consumer stores ids
+/// that Brew cannot derive, because every event would then seem to be missing.
+async fn compare_sample(
+    client: &Client,
+    database: &Database,
+    kafka: &KafkaOptions,
+    registration: &Registration,
+    logs: &Logs,
+    has_ids: bool,
+) -> Result<Vec<Place>> {
+    let Registration { consumer, topics, id_header, .. } = registration;
+    let starts: Offsets =
+        logs.iter().map(|(name, log)| (name.topic.as_str(), name.partition, log.start)).collect();
+    let passed = logs
+        .iter()
+        .filter_map(|(name, log)| Some((name.topic.as_str(), name.partition, committed(log)?.min(log.end))));
+    let to: Offsets = passed.collect();
+    let from = to.zip(&starts, |end, start| start.max(end - SAMPLE_RECORDS));
+
+    let mut applied = 0;
+    let mut missing = 0;
+    let mut losses = Vec::new();
+    for topic in topics {
+        let subscription =
+            Subscription { database: database.clone(), topic: topic.clone(), consumer: consumer.clone() };
+        let found =
+            compare_inbox(client, kafka, &subscription, &Matching::of(registration), &from, &to).await?;
+        if found.lacks_ids() {
+            return Err(Error::Invalid(format!(
+                "the records of {topic} have no header {id_header}; pass --id-header"
+            )));
+        }
+        applied += found.applied;
+        missing += found.missing.len();
+        let follows_applied = |place: &Place| {
+            found.first_applied.get(&place.partition).is_some_and(|first| *first < place.offset)
+        };
+        losses.extend(found.missing.into_keys().filter(follows_applied));
+    }
+
+    if has_ids && applied == 0 && missing > 0 {
+        return Err(Error::Invalid(format!(
+            "the inbox of {consumer} has none of the last {missing} event(s) that its group has passed; the consumer \
+             must pass the unchanged header {id_header} to inbox_accept, and use only this inbox"
+        )));
+    }
+    Ok(losses)
+}
+
+async fn create_dead_letter_topics(kafka: &KafkaOptions, registration: &Registration) -> Result<()> {
+    let consumer = registration.consumer.as_str();
+    let existing = admin::topics(kafka, KAFKA_TIMEOUT).await?;
+    let mut pairs = Vec::from_iter(registration.topics.iter().map(|topic| (topic.as_str(), consumer)));
+    pairs.retain(|(topic, _)| !existing.contains_key(&events::topic::dead_letter(topic, consumer)));
+
+    if !pairs.is_empty() {
+        let names = TopicNames { events: &[], consumers: &pairs, outboxes: &[] };
+        let step =
+            format!("cannot create a dead letter topic; run `brewctl topics --consumer {consumer}` first");
+        create_or_explain(kafka, &names, PARTITIONS, None).await.context(step)?;
+    }
+    Ok(())
+}
+
+async fn store(
+    client: &mut Client,
+    registration: &Registration,
+    logs: &Logs,
+    losses: &[Place],
+    decider: Decider<'_>,
+) -> Result<()> {
+    let Registration { consumer, group, topics, id_header, ignored_types, delay } = registration;
+    let tx = database::session::begin(client).await?;
+    let session = Session::new(tx.client(), consumer);
+
+    let delay_ms = delay.as_millis() as i64;
+    let values = [
+        (group as _, Type::TEXT),
+        (topics as _, Type::TEXT_ARRAY),
+        (id_header as _, Type::TEXT),
+        (ignored_types as _, Type::TEXT_ARRAY),
+        (&delay_ms as _, Type::INT8),
+    ];
+    session.query(REGISTER, &values).await?;
+
+    // A known topic's new partition is left to the checker, which starts at its beginning.
+    let known = cursors::read(session).await?;
+    for (name, log) in logs.iter().filter(|(name, _)| known.keys().all(|known| known.topic != name.topic)) {
+        // Without a gap, the registration would end the alert for such a loss.
+        let loss = losses.iter().find(|place| place.topic == name.topic && place.partition == name.partition);
+        let from = loss.map_or(0, |place| place.offset);
+        Change { name, from, to: Cursor::first(log), gap: loss.map(|_| EARLIER_LOSS) }
+            .create(session)
+            .await?;
+    }
+
+    let subject = format!("topics: {}; ignored types: {}", topics.join(" "), ignored_types.join(" "));
+    audit(session, "watch", &subject, decider).await?;
+    Ok(tx.commit().await?)
+}
