@@ -273,6 +273,28 @@ def test_discard_stores_the_id_from_any_header(app: Application) -> None:
     assert "--id-header" in app.run(verify, status=1)
 
 
+def test_colliding_serial_ids_are_reported(app: Application) -> None:
+    other = f"{app.name}.other"
+    app.run(f"brewctl topics --topic {other}")
+    app.serve(app.apply)
+    app.environment["BREW__ID_HEADER"] = "id"
+    both = f"{app.receiver()} --topic {other}"
+    receiver = app.start(both)
+
+    def send(topic: str, number: int) -> None:
+        app.producer.produce(topic, f"{topic} {number}", b"a", headers=[("id", str(number))])
+        app.producer.flush()
+
+    for topic, number in [(app.name, 1), (app.name, 1), (other, 2)]:
+        send(topic, number)
+    app.await_offsets(3)
+    assert "several topics have serial ids" in app.run(f"{both} doctor")
+
+    send(other, 1)
+    until("the log", lambda: "have the id 1" in receiver.log_file.read_text())
+    assert "alter sequence" in app.run(f"{both} doctor", status=1)
+
+
 def test_discard_guesses_no_id(app: Application) -> None:
     app.producer.produce(app.name, b"{}", b"a", headers=[("id", "42")])
     app.start_receiver(id_header="message-id")

@@ -12,7 +12,7 @@ use outbox::internal::{Finding, Level, Part, drift};
 use secrecy::ExposeSecret;
 use tokio_postgres::{Client, types::Type};
 
-use crate::{endpoint::Endpoint, monitor::is_group_ahead, report, retention, settings::Settings};
+use crate::{collisions, endpoint::Endpoint, monitor::is_group_ahead, report, retention, settings::Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A running receiver must advance each partition that has unread records within this many seconds.
@@ -92,6 +92,7 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
     for topic in settings.topics() {
         findings.push(finding(&topic, check_flow(settings, &topic).await));
     }
+    findings.push(finding("ids", check_ids(settings).await));
     findings.push(finding("pruning", Ok(check_pruning(settings, pruning_problem).await)));
     Ok(findings)
 }
@@ -243,6 +244,15 @@ async fn check_dead_letter_topic(
     validate_creation(kafka, &spec.of_dead_letters(), TIMEOUT)
         .await
         .map_err(|error| problem(telemetry::chain(&error), fix))
+}
+
+async fn check_ids(settings: &Settings) -> anyhow::Result<Passed> {
+    Ok(match collisions::find(settings).await {
+        Ok(collisions::Ids::Colliding(found)) => bail!(problem(found, collisions::FIX)),
+        Ok(collisions::Ids::Serial) => Passed::Warning(collisions::SERIAL_WARNING.to_owned()),
+        Ok(collisions::Ids::Distinct) => Passed::Fine("no two recent events share an id"),
+        Err(error) => Passed::Warning(format!("were not checked: {error:#}")),
+    })
 }
 
 /// `reported` is what a receiver has stored after its last attempt.

@@ -5,6 +5,7 @@
 
 mod batch;
 mod clients;
+mod collisions;
 mod delivery_line;
 mod doctor;
 mod endpoint;

@@ -8,7 +8,9 @@ use runtime::{Health, Supervisor, poll_readiness, serve_admin};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{clients::Clients, doctor, monitor, receiver, report::Reporter, retention, settings::Settings};
+use crate::{
+    clients::Clients, collisions, doctor, monitor, receiver, report::Reporter, retention, settings::Settings,
+};
 
 const START_RETRY_WAIT: Duration = Duration::from_secs(2);
 const START: &str = "start";
@@ -53,6 +55,7 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
         tokio::select! {
             result = receiver::run(&clients, &consumer.options, &mut reporter, &shutdown) => result,
             never = monitor::run(settings, &monitored, &health, sample) => match never {},
+            never = collisions::log(settings) => match never {},
         }
     });
     Ok(tasks.run(Duration::from_millis(settings.drain_grace_ms)).await?)
