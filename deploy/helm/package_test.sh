@@ -42,6 +42,14 @@ rendered=$(render)
 alerts=$(sed -n 's/.*"alert":"\([^"]*\)".*/\1/p' <<<"$rendered" | sort)
 diff <(printf '%s\n' "${ALERTS[@]}" | sort) - <<<"$alerts" >&2 || fail "alerts are missing (<) or unexpected (>)"
 
+watch=(--set outbox-publisher.console.enabled=true --set outbox-publisher.console.tokenSecret=token
+    --set 'outbox-publisher.watches.billing.topics={ratings}' --set outbox-publisher.watches.billing.secret=billing)
+! render "${watch[@]}" >/dev/null 2>&1 || fail "a watch renders without allMembersUseInbox"
+rendered=$(render "${watch[@]}" --set outbox-publisher.watches.billing.allMembersUseInbox=true)
+for text in '"inbox","watch","--by=helm","--of=billing","--topic=ratings"' SOURCES__WATCHED_0__URL ConsumerIsUnchecked; do
+    [[ $rendered == *"$text"* ]] || fail "a watch lacks $text"
+done
+
 rendered=$(render --set outbox-publisher.enabled=false)
 [[ $rendered != *kind:* ]] || fail "enabled: false still renders resources"
 

@@ -53,6 +53,27 @@ sources: {}
 #     env: {}
 receivers: {}
 
+# One Job for each entry, which registers a consumer that has its own Kafka client (docs/outbox/watch.md).
+# The console checks it. After you remove an entry, run `brewctl inbox unwatch`.
+#   billing:
+#     topics: [ratings]
+#     # The Job runs before a rollout. Add the entry only in a release after the one that adopts the inbox.
+#     allMembersUseInbox: true
+#     # Either the entry of `sources` whose database has the inbox,
+#     source: ratings
+#     # or a Secret whose key `url` has an operator's URL of another database.
+#     secret: billing-operator
+#     # Optional, as for a receiver.
+#     migrationSecret: billing-owner
+#     migrationArgs: [--operator-role=brew_operator, --app-role=billing]
+#     # Optional, with their defaults.
+#     consumer: billing
+#     group: billing
+#     idHeader: event-id
+#     ignoreTypes: []
+#     delay: 1m
+watches: {}
+
 # Further Secrets, such as Kafka's password and CA certificate. Every Secret is mounted at /etc/brew/NAME/KEY.
 secrets: []
 
@@ -72,7 +93,7 @@ migration:
 
 # A Job that runs `brewctl topics` before each installation and upgrade. It never changes an existing topic.
 topics:
-  # The event topics. If there are any, the Job also creates the receivers' dead letter topics.
+  # The event topics. If there are any, the Job also creates the dead letter topics of `receivers` and `watches`.
   create: []
   # For example, --partitions=12.
   args: []

@@ -44,6 +44,14 @@ labels:
   {{- $secrets = concat $secrets (list $receiver.secret) ($receiver.secrets | default list) }}
   {{- $_ := set $env "BREW__DATABASE__URL__FILE" (printf "/etc/brew/%s/url" $receiver.secret) }}
 {{- end }}
+{{- if eq $component "console" }}
+  {{- $sources = deepCopy $sources }}
+  {{- $inboxes := list }}
+  {{- range $values.watches }}{{ $inboxes = append $inboxes .secret }}{{ end }}
+  {{- range $index, $secret := $inboxes | compact | uniq }}
+    {{- $_ := set $sources (printf "watched_%d" $index) (dict "secret" $secret) }}
+  {{- end }}
+{{- end }}
 {{- range $name, $source := $sources }}
   {{- $secret := get $source (printf "%sSecret" $component) | default $source.secret }}
   {{- $secrets = append $secrets $secret }}

@@ -14,7 +14,9 @@
   {{- $jobs = append $jobs (dict "name" "brew-migrate" "args" $args "env" $env) }}
 {{- end }}
 
-{{- range $name, $receiver := .Values.receivers }}
+{{- $watches := .Values.watches | default dict }}
+{{- $consumers := merge dict .Values.receivers $watches }}
+{{- range $name, $consumer := $consumers }}
   {{- if and $migration.enabled .migrationSecret }}
     {{- $args := concat (list "migrate" "--inbox" "--no-outbox") (.migrationArgs | default list) }}
     {{- $sources := dict "inbox" (dict "secret" .migrationSecret) }}
@@ -26,11 +28,32 @@
 {{- if $topics.create }}
   {{- $args := concat (list "topics" "--skip-existing") ($topics.args | default list) }}
   {{- range $topics.create }}{{ $args = append $args (print "--topic=" .) }}{{ end }}
-  {{- range $name, $receiver := .Values.receivers }}
-    {{- range .topics }}{{ $args = append $args (printf "--consumer=%s:%s" ($receiver.consumer | default $name) .) }}{{ end }}
+  {{- range $name, $consumer := $consumers }}
+    {{- range .topics }}{{ $args = append $args (printf "--consumer=%s:%s" ($consumer.consumer | default $name) .) }}{{ end }}
   {{- end }}
   {{- $job := dict "name" "brew-topics" "program" "brew" "args" $args "sources" dict "secrets" $topics.secrets "env" $topics.env }}
   {{- $jobs = append $jobs $job }}
+{{- end }}
+
+{{- range $name, $watch := $watches }}
+  {{- if not $.Values.console.enabled }}{{ fail "watches needs console.enabled, because the console does the checking" }}{{ end }}
+  {{- if hasKey $.Values.receivers $name }}{{ fail (printf "watches.%s is also a receiver, which needs no watch" $name) }}{{ end }}
+  {{- $args := list "inbox" "watch" "--by=helm" (print "--of=" (.consumer | default $name)) }}
+  {{- range .topics }}{{ $args = append $args (print "--topic=" .) }}{{ end }}
+  {{- range .ignoreTypes }}{{ $args = append $args (print "--ignore-type=" .) }}{{ end }}
+  {{- range $flag, $value := dict "group" .group "id-header" .idHeader "delay" .delay }}
+    {{- with $value }}{{ $args = append $args (printf "--%s=%s" $flag .) }}{{ end }}
+  {{- end }}
+  {{- $secret := .secret }}
+  {{- with .source }}
+    {{- $source := get $.Values.sources . | required (printf "watches.%s.source must be an entry of sources" $name) }}
+    {{- $secret = $source.consoleSecret | default $source.secret }}
+  {{- end }}
+  {{- $job := dict "name" (print "brew-watch-" $name) "program" "brew" "args" $args "sources" (dict "inbox" (dict "secret" $secret)) }}
+  {{- /* The Job uses the console's Kafka login. */}}
+  {{- $env := dict }}
+  {{- range $key, $value := $.Values.console.env }}{{ if hasPrefix "BREW__KAFKA__" $key }}{{ $_ := set $env $key $value }}{{ end }}{{ end }}
+  {{- $jobs = append $jobs (set $job "env" $env) }}
 {{- end }}
 
 {{- range $position, $job := $jobs }}
