@@ -1,10 +1,10 @@
 //! A circuit breaker and an adaptive concurrency limit for provider calls.
 //!
-//! A response is **definite** if it shows whether the provider performed the operation. The concurrency limit grows by
-//! one with each definite response, up to `gateway.workers`. While calls queue at the provider, it shrinks by one
-//! instead, so that they stay well within their timeout. It shrinks by a quarter with each call that times out or gets
-//! an inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an overloaded
-//! provider gets few.
+//! A response is **definite** if it shows whether the provider performed the operation. While calls wait for the
+//! concurrency limit, it grows by one with each definite response, up to `gateway.workers`. While calls queue at the
+//! provider, it shrinks by one instead, so that fewer of them time out. It shrinks by a quarter with each call that
+//! times out or gets an inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an
+//! overloaded provider gets few.
 //!
 //! After `circuit_failures` consecutive calls without a definite response, the circuit opens. It then admits one trial
 //! call every `circuit_open_ms`, until a call gets a definite response.
@@ -24,6 +24,8 @@ pub(crate) struct Circuit {
     open_for: Duration,
     timeout: Duration,
     concurrency: usize,
+    /// Whether more calls may be due than the limit admits. An unused limit would grow, and admit a whole burst.
+    pub(crate) is_limiting: bool,
     /// A moving average over the answered calls.
     latency: Option<Duration>,
     /// The lowest average since the concurrency limit was last at its minimum.
@@ -42,6 +44,7 @@ impl Circuit {
             open_for: Duration::from_millis(settings.circuit_open_ms),
             timeout: Duration::from_millis(settings.timeout_ms),
             concurrency: MIN_CONCURRENCY.min(max_concurrency),
+            is_limiting: true,
             latency: None,
             unloaded_latency: Duration::ZERO,
             failures: 0,
@@ -77,7 +80,8 @@ impl Circuit {
 
         // The limit doubles with each round of calls, so it must stop growing long before the timeout.
         let is_queueing = self.latency > Some((self.timeout / 4).max(2 * self.unloaded_latency));
-        let concurrency = if is_queueing { self.concurrency - 1 } else { self.concurrency + 1 };
+        let concurrency =
+            if is_queueing { self.concurrency - 1 } else { self.concurrency + usize::from(self.is_limiting) };
         self.concurrency = concurrency.max(MIN_CONCURRENCY).min(self.max_concurrency);
     }
 
@@ -123,30 +127,38 @@ mod tests {
         assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));
     }
 
-    /// Answers rounds of calls. Returns the longest latency and the last limit.
-    fn simulate(latency_ms: impl Fn(usize) -> usize) -> (usize, usize) {
+    /// Answers rounds of calls, and returns the size of the largest round.
+    fn most_calls(latency_ms: impl Fn(usize) -> usize) -> usize {
         let mut circuit = circuit(512);
-        let mut longest_ms = 0;
+        let mut most = 0;
         for _ in 0..50 {
             let calls = circuit.concurrency;
-            longest_ms = longest_ms.max(latency_ms(calls));
+            most = most.max(calls);
             for _ in 0..calls {
                 circuit.record_latency(Duration::from_millis(latency_ms(calls) as u64));
                 circuit.record_answer();
             }
         }
-        (longest_ms, circuit.concurrency)
+        most
     }
 
     #[test]
     fn overloaded_provider_gets_too_few_calls_to_time_out() {
-        let (longest_ms, _) = simulate(|calls| 10 * calls);
+        let longest_ms = 10 * most_calls(|calls| 10 * calls);
         assert!(longest_ms < 2000, "{longest_ms}");
     }
 
     #[test]
+    fn unused_limit_does_not_grow() {
+        let mut circuit = circuit(512);
+        circuit.is_limiting = false;
+        (0..500).for_each(|_| circuit.record_answer());
+        assert_eq!(circuit.admit(0), Some((Pick::LongestDue, MIN_CONCURRENCY)));
+    }
+
+    #[test]
     fn slow_provider_with_spare_capacity_gets_all_workers() {
-        assert_eq!(simulate(|_| 2000), (2000, 512));
+        assert_eq!(most_calls(|_| 2000), 512);
     }
 
     #[test]

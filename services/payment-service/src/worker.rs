@@ -123,6 +123,7 @@ impl Worker {
         let lease = Duration::from_millis(self.settings.timeout_ms) + LEASE_MARGIN;
         let due = with_timeout(calls::lease_due(Fence::Required, &self.db, pick, lease, limit)).await?;
         let more_due = due.len() == limit;
+        self.circuit().is_limiting = more_due;
         for leased in due {
             in_flight.spawn(self.clone().execute_call(leased));
         }

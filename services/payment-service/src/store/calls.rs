@@ -41,13 +41,17 @@ pub struct Call {
 /// Selects which provider call to lease first when several are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pick {
-    /// The call that has been due the longest.
+    /// One of a call's first retries, or else the call that has been due the longest. Otherwise each timeout would send
+    /// its order to the end of the queue.
     LongestDue,
     /// A call that has never been attempted. If there is none, the call whose first attempt is the most recent. An open
     /// circuit breaker picks its trial call this way, to test whether the provider is back. The oldest call would be a
     /// bad choice: if that one call never gets a response, every trial fails.
     Newest,
 }
+
+/// Only this many retries of a call go first, so that calls which always fail cannot starve the others.
+const EARLY_RETRIES: i32 = 3;
 
 const INSERT: &str = "
 insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
@@ -188,16 +192,23 @@ pub(crate) async fn lease_due(
         Pick::LongestDue => "due_at",
         Pick::Newest => "first_tried_at desc nulls first",
     };
+    let early_attempts = if pick == Pick::LongestDue { EARLY_RETRIES } else { 0 };
+    let is_due = "state = 'pending' and due_at <= now() and (select coalesce(restore_check_passed(), $2))";
     let sql = format!(
         "
+with retries as (
+    select id from gateway_calls
+     where {is_due} and first_tried_at is not null and attempts <= {early_attempts}
+     order by first_tried_at limit $3 for update skip locked),
+others as (
+    select id from gateway_calls
+     where {is_due} and id not in (table retries)
+     order by {order} limit $3 - (select count(*) from retries) for update skip locked)
 update gateway_calls c
    set attempts = attempts + 1, first_tried_at = coalesce(first_tried_at, clock_timestamp()),
        due_at = clock_timestamp() + $1 * interval '1 millisecond'
   from payments p
- where p.order_id = c.order_id
-   and c.id = any (array(select id from gateway_calls
-                          where state = 'pending' and due_at <= now() and (select coalesce(restore_check_passed(), $2))
-                          order by {order} limit $3 for update skip locked))
+ where p.order_id = c.order_id and c.id = any (array(table retries union all table others))
 returning c.id, c.order_id, operation, idempotency_key, request, trace::text, attempts, p.ask_provider,
           (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint as age_ms,
           attempts = 1 and operation = 'authorize' and p.cancel_requested as unwanted"

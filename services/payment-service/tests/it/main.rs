@@ -39,7 +39,7 @@ impl Fixture {
         Ok(app::apply_orders(&self.pool, "payment-service", &[(arrival, event)]).await?[0] == Accepted::New)
     }
 
-    /// Leases the call that has been due the longest.
+    /// Leases the next call, as a closed circuit breaker would.
     async fn take(&self, lease: Duration) -> Option<Call> {
         app::take_call(&self.pool, Pick::LongestDue, lease).await.unwrap()
     }
@@ -143,6 +143,19 @@ async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body(
     app::postpone_call(&fixture.pool, &second, Duration::from_secs(60), "timed out").await.unwrap();
     assert!(fixture.take(LEASE).await.is_none(), "a postponed call is not due yet");
     assert_eq!(fixture.status().await, Status::Authorizing);
+}
+
+#[tokio::test]
+async fn only_the_first_retries_of_a_call_overtake_the_queue() {
+    let fixture = Fixture::open().await;
+    fixture.deliver(1, &created(500)).await.unwrap();
+    fixture.deliver(2, &ordered(OrderId(2), 500)).await.unwrap();
+
+    let mut orders = Vec::new();
+    for _ in 0..5 {
+        orders.push(fixture.take(Duration::ZERO).await.unwrap().order_id.0);
+    }
+    assert_eq!(orders, [1, 1, 1, 1, 2]);
 }
 
 /// A provider call that never gets a response becomes due again after each attempt. An open circuit breaker sends one
