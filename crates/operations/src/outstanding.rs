@@ -287,7 +287,7 @@ impl<'a> Outstanding<'a> {
         Ok(consumers)
     }
 
-    /// Only a receiver registers all its topics. Another consumer's dead letter topics and committed offsets reveal them.
+    /// Only a receiver registers all its topics. Dead letter topics and committed offsets reveal another consumer's.
     async fn add_unregistered_topics(&self, consumer: &mut Consumer<'_>) -> Result<()> {
         let all = Vec::from_iter(admin::topics(self.kafka, KAFKA_TIMEOUT).await?.into_keys());
         let has_dead_letters =

@@ -58,7 +58,7 @@ def test_example_passes_its_test_as_the_page_prints_it(logs: Path) -> None:
 def test_selftest_passes_only_the_safe_error_handler(spring: Installation, logs: Path, handler: str) -> None:
     arguments = ["inbox", "selftest", "--json", "--url", spring.url, "--table", "ratings_seen"]
     count = ["--count", "select count(*) from ratings_seen where id = $1"]
-    command = [PROGRAMS / "brew", *arguments, *count, "--", *listener(logs, handler == "safe").split()]
+    command = [f"{PROGRAMS}/brew", *arguments, *count, "--", *listener(logs, handler == "safe").split()]
     result = spring.supervisor.try_run("selftest", Command(command, spring.environment))
 
     failed = [check["check"] for check in json.loads(result.stdout) if not check["holds"]]

@@ -25,8 +25,9 @@ const MAX_PAUSE: Duration = Duration::from_mins(10);
 
 /// A new consumer name or another header would make the stored ids useless, and apply old events again.
 pub(crate) const FIX: &str = "keep id_header and the consumer's name; give each table a range of its own, as with \
-    `alter sequence NAME restart with 1000000000000`; then write the events that had no effect again, with new ids";
-pub(crate) const SERIAL_WARNING: &str = "several topics have serial ids; events are skipped unless they share a sequence, or their ranges never meet";
+    `alter sequence NAME restart with 1000000000000`; then write the skipped events again, with new ids";
+pub(crate) const SERIAL_WARNING: &str =
+    "several topics have serial ids, which is safe only with one sequence or with separate ranges";
 
 pub(crate) enum Ids {
     Distinct,

@@ -27,7 +27,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-/// Samples until each backlog of the first sample has moved or counts as stuck. Calls `on_wait` once if that takes time.
+/// Samples until each backlog of the first sample has moved or counts as stuck. Calls `on_wait` if that takes time.
 pub async fn check_once(databases: &Databases, kafka: &KafkaOptions, on_wait: impl Fn()) -> Report {
     let started = Instant::now();
     let mut outbox_reader = outboxes::Reader::default();

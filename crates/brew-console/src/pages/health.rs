@@ -1,4 +1,4 @@
-//! The Health page, which shows the findings, the outboxes, the bridges, and the results of `doctor` and `outbox verify`.
+//! The Health page, which shows the findings, the bridges, and the results of `doctor` and `outbox verify`.
 
 use std::{
     sync::Arc,

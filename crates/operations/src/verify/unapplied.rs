@@ -13,7 +13,7 @@ use super::inbox::{Comparison, Missing, after_oldest_id};
 use crate::{Result, watch::cursors};
 
 /// Removes the events that may have been applied before the consumer adopted the inbox, or whose ids may have been
-/// pruned. Returns those of them that no watch has settled.
+/// pruned. Returns the removed events, unless a watch has passed them.
 ///
 /// Such events are older than the inbox's oldest id, or come before their partition's first applied record. Before a
 /// watch's cursors, only the events that the console has reported are missing.

@@ -2,7 +2,7 @@
 //!
 //! One round has these steps:
 //!
-//! 1. Note the group's offsets. Those from one delay ago are the **targets**.
+//! 1. Note the group's offsets. The offsets of one delay ago are the **targets**.
 //! 2. Compare a chunk of each topic, between its cursors and its targets.
 //! 3. Write a dead letter for each missing event, and then store the event in `inbox_missing`.
 //! 4. Advance the cursors. A crash before this step repeats dead letters, which count once.
@@ -42,7 +42,7 @@ use crate::{
     verify::inbox::{Matching, Missing, after_oldest_id, compare_inbox},
 };
 
-/// So many missing events suggest a restore or a broken consumer. A rewind repairs that better than dead letters do.
+/// A thousand missing events suggest a restore or a broken consumer, which a rewind repairs better than dead letters.
 const MAX_MISSING: usize = 1000;
 /// The records of one topic that a round compares. This bounds its memory, and the work that a crash repeats.
 const CHUNK_RECORDS: i64 = 60_000;
@@ -358,7 +358,7 @@ impl Round<'_> {
     }
 
     /// Extends the spans of idle partitions past their last transaction markers. A consumer may never commit past
-    /// those, and their deletion would later look like that of unchecked records.
+    /// a marker, and its deletion would later look like that of unchecked records.
     async fn pass_markers(&self, topic: &str, spans: &mut [Span<'_>]) -> Result<()> {
         let idle_end = |span: &Span<'_>| {
             let end = self.due.logs.get(span.name)?.end;
