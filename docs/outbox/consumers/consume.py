@@ -6,7 +6,14 @@ import time
 from datetime import UTC, datetime
 
 import psycopg
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 from psycopg.errors import ForeignKeyViolation, UniqueViolation
 
 BROKERS, TOPIC, NAME = os.environ["KAFKA_BROKERS"], os.environ["KAFKA_TOPIC"], os.environ["CONSUMER_NAME"]
