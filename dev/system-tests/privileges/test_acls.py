@@ -58,8 +58,8 @@ TOPICS: Table = {
 }
 GROUPS: Table = {
     "order-service": {ORDER: READ, OPERATOR: DESCRIBE},
-    "inventory-service": {INVENTORY: READ, OPERATOR: DESCRIBE},
-    "payment-service": {PAYMENT: READ, OPERATOR: DESCRIBE},
+    "inventory-service": {INVENTORY: READ, ORDER: DESCRIBE, OPERATOR: DESCRIBE},
+    "payment-service": {PAYMENT: READ, ORDER: DESCRIBE, OPERATOR: DESCRIBE},
     "brew.answered.inventory-service": {INVENTORY: READ, ORDER: DESCRIBE},
     "brew.answered.payment-service": {PAYMENT: READ, ORDER: DESCRIBE},
     "brew-reader": dict.fromkeys((ORDER, INVENTORY, PAYMENT, PUBLISHER, OPERATOR), DESCRIBE),
