@@ -54,11 +54,7 @@ async fn restore_kafka(brew: &Brew, release: Receiver) {
 
     let stored: StoredGroup = serde_json::from_str(&fixture(release.commit, "receiver/group.json")).unwrap();
     let group = Group::new(&testkit::kafka(), consumer).unwrap();
-    // A new broker needs some time before it has a group coordinator.
-    until("the group's offsets are committed", async || {
-        group.commit(stored.offsets.clone(), stored.metadata.clone()).await.ok()
-    })
-    .await;
+    testkit::commit(&group, stored.offsets, &stored.metadata).await;
 }
 
 /// Starts the current receiver with the release's settings. Pruning is off, so that the fixture's ids do not expire.

@@ -133,7 +133,7 @@ async fn every_page_reports_a_consumer_that_has_lag_and_is_not_running() {
     append(&database, &topic, 1).await;
     testkit::drain(&database.url, &kafka).await;
     database.execute(&format!("select inbox_accept('{name}', 'the first event')")).await;
-    group.commit(group.ends(std::slice::from_ref(&topic)).await.unwrap(), String::new()).await.unwrap();
+    testkit::commit(&group, group.ends(std::slice::from_ref(&topic)).await.unwrap(), "").await;
     let console = Console::start(&database.url, &kafka.brokers, &[]).await;
     assert!(!until_page_has(&console, "/", "Lag: peak 0").await.contains("not consuming"));
 

@@ -138,8 +138,7 @@ async fn dlq_refuses_the_inbox_of_another_consumer() {
     app.database.execute("select inbox_accept('another', 'a=1')").await;
     app.send(&["a=1"]).await;
     let group = Group::new(&app.kafka, &app.consumer).unwrap();
-    let commit = async || group.commit([(&*app.topic, 0, 1)].into_iter().collect(), String::new()).await.ok();
-    until("the group's coordinator", commit).await;
+    testkit::commit(&group, [(&*app.topic, 0, 1)].into_iter().collect(), "").await;
 
     let discard = format!("dlq discard --of {} --all --why test", app.consumer);
     let refusal = brewctl(&app.database, &discard).await.unwrap_err();
@@ -155,8 +154,7 @@ async fn verify_finds_a_missing_event_and_rewinds_the_group_to_it() {
     app.database.execute(&accept).await;
     app.send(&["a=1", "a=2", "a=3", "a=4"]).await;
     let group = Group::new(&app.kafka, &app.consumer).unwrap();
-    let commit = async || group.commit([(&*app.topic, 0, 3)].into_iter().collect(), String::new()).await.ok();
-    until("the group's coordinator", commit).await;
+    testkit::commit(&group, [(&*app.topic, 0, 3)].into_iter().collect(), "").await;
 
     let verify = format!("inbox verify --of {}", app.consumer);
     let report = brewctl(&app.database, &verify).await.unwrap();

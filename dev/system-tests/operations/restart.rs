@@ -82,7 +82,7 @@ async fn replay_in_several_passes_skips_exactly_the_consumed_dead_letters() {
     let ends = group.ends(&["brew.orders.v1".to_owned()]).await.unwrap();
     let consumed =
         ends.iter().map(|(topic, partition, end)| (topic, partition, if partition == 5 { 0 } else { end }));
-    group.commit(consumed.collect(), String::new()).await.unwrap();
+    testkit::commit(&group, consumed.collect(), "").await;
     let unconsumed_letters = orders.iter().step_by(3).filter(|order| order.partition == 5).count() as i64;
     assert!(unconsumed_letters > 0);
 

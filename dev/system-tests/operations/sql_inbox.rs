@@ -42,10 +42,7 @@ async fn brewctl_and_the_console_show_a_consumer_that_uses_the_sql_inbox() {
     assert!(run_to_end(&program(PUBLISHER), &["--exit-when-drained"], &settings).await.status.success());
     let third = testkit::read(&topic).await.remove(2);
     let group = Group::new(&kafka, name).unwrap();
-    let commit = async || {
-        group.commit([(&*topic, third.partition, 2)].into_iter().collect(), String::new()).await.ok()
-    };
-    testkit::until("the group's coordinator", commit).await;
+    testkit::commit(&group, [(&*topic, third.partition, 2)].into_iter().collect(), "").await;
 
     assert_eq!(outcomes().await, json!(["applied", "applied", "not applied"]));
     assert_eq!(brew("dlq list --json").await.trim(), "[]");

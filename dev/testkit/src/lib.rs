@@ -44,5 +44,5 @@ pub use server::Server;
 pub use sessions::{session_options, settle_all};
 pub use shared_servers::{Jaeger, jaeger, kafka, postgres_url};
 pub use span_docs::span_in_docs;
-pub use topics::{make_topic, progress_topic, read, topic, topic_on_two};
+pub use topics::{commit, make_topic, progress_topic, read, topic, topic_on_two};
 pub use until::{until, within};

@@ -1,15 +1,15 @@
-//! Creates and reads Kafka topics that belong to one test.
+//! Creates and reads Kafka topics that belong to one test, and commits offsets in them.
 
 use std::time::Duration;
 
 use messaging::{
-    KafkaOptions, Received,
+    Group, KafkaOptions, Offsets, Received,
     admin::{self, TopicSpec},
     read_all,
 };
 use uuid::Uuid;
 
-use crate::kafka;
+use crate::{kafka, until};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -76,4 +76,15 @@ fn spec(options: &KafkaOptions, name: String) -> TopicSpec {
 /// Panics if Kafka does not respond.
 pub async fn read(topic: &str) -> Vec<Received> {
     read_all(&kafka(), topic, TIMEOUT).await.unwrap()
+}
+
+/// Commits a group's offsets, as soon as Kafka allows it.
+///
+/// A new broker has no coordinator yet. A consumer that stops while it joins stays a member until its session expires.
+///
+/// # Panics
+/// Panics if Kafka still refuses the commit after a minute.
+pub async fn commit(group: &Group, offsets: Offsets, metadata: &str) {
+    let commit = async || group.commit(offsets.clone(), metadata.to_owned()).await.ok();
+    until("the group has a coordinator and no members", commit).await;
 }

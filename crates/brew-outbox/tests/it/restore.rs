@@ -91,7 +91,7 @@ impl Fixture {
     async fn reset_group_to_end(&self) {
         let group = messaging::Group::new(&testkit::kafka(), &self.topic).unwrap();
         let ends = group.ends(std::slice::from_ref(&self.topic)).await.unwrap();
-        group.commit(ends, String::new()).await.unwrap();
+        testkit::commit(&group, ends, "").await;
     }
 
     pub(crate) async fn assert_applied_once_in_order(&self, count: i64) {
