@@ -1,4 +1,4 @@
--- Lists the watched consumers. The placeholder stands for is_missing.sql.
+-- Lists the watched consumers, or only $1. The placeholder stands for is_missing.sql.
 select consumer, consumer_group, topics, id_header, ignored_types, delay_ms, problem,
        checked_until is not null as was_checked,
        date_part('epoch', now() - coalesce(checked_until, registered_at)) as age_seconds,
@@ -9,4 +9,5 @@ select consumer, consumer_group, topics, id_header, ignored_types, delay_ms, pro
   from inbox_watches w,
        lateral (select count(*) as events, min(found_at) as oldest from inbox_missing m
                  where m.consumer = w.consumer and :is_missing) missing
+ where $1::text is null or consumer = $1
  order by consumer

@@ -4,7 +4,7 @@ use std::{sync::LazyLock, time::Duration};
 
 use events::Place;
 use serde::Serialize;
-use tokio_postgres::{Client, Error, Row};
+use tokio_postgres::{Client, Error, Row, types::Type};
 use uuid::Uuid;
 
 use crate::session::Session;
@@ -157,15 +157,19 @@ impl std::fmt::Display for MissingEvent {
 
 /// Returns no watch before the migration `inbox_0011`, or if this role may not read its tables.
 pub async fn all(client: &Client) -> Result<Vec<Watch>, Error> {
-    if !client.query_typed_one(IS_READABLE, &[]).await?.try_get::<_, bool>(0)? {
-        return Ok(Vec::new());
-    }
-    client.query_typed(&WATCHES, &[]).await?.iter().map(Watch::read).collect()
+    select(client, None).await
 }
 
 /// Returns the watch of the session's consumer.
 pub async fn find(session: Session<'_>) -> Result<Option<Watch>, Error> {
-    Ok(all(session.client).await?.into_iter().find(|watch| watch.registration.consumer == session.consumer))
+    Ok(select(session.client, Some(session.consumer)).await?.pop())
+}
+
+async fn select(client: &Client, consumer: Option<&str>) -> Result<Vec<Watch>, Error> {
+    if !client.query_typed_one(IS_READABLE, &[]).await?.try_get::<_, bool>(0)? {
+        return Ok(Vec::new());
+    }
+    client.query_typed(&WATCHES, &[(&consumer, Type::TEXT)]).await?.iter().map(Watch::read).collect()
 }
 
 /// Lists the skipped events that the console has found, and that are neither applied nor discarded.
