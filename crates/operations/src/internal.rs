@@ -19,6 +19,7 @@ pub use crate::{
     },
     failures::waiting_failures,
     outstanding::{NO_PROOF_ADVICE, Obstacle, Outstanding},
+    ranges::covering,
     verify::{
         gaps::find_gaps,
         inbox::{Comparison, Matching, Missing, compare_inbox},

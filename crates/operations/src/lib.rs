@@ -18,6 +18,7 @@ pub mod internal;
 pub mod list;
 mod outstanding;
 mod pool;
+mod ranges;
 pub mod shop;
 mod spool;
 pub mod status;

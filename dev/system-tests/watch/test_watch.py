@@ -370,6 +370,16 @@ def test_wait_names_a_skipped_event(app: Application) -> None:
     assert "has skipped event" in app.run("brewctl outbox wait --timeout 1h", status=1)
 
 
+def test_wait_warns_if_it_compares_only_the_newest_records(app: Application) -> None:
+    events = [f"a{number}" for number in range(10_001)]
+    app.send(*events)
+    accept(app, *events[1:])
+    app.commit_offset(len(events))
+
+    output = app.run("brewctl outbox wait")
+    assert "only the newest records" in output and "all events are applied" not in output
+
+
 def test_dlq_finds_headers_by_name_and_reports_other_records(app: Application) -> None:
     accept(app, "known")
     app.run(f"brewctl topics --topic {app.name} --consumer {app.name}")

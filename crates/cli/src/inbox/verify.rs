@@ -14,8 +14,8 @@ use operations::{
     Database, Databases, Pool,
     dead_letters::{Subscription, TIMEOUT, consumed_topics},
     internal::{
-        Comparison, Matching, Missing, Session, compare_inbox, consumer_statuses, describe_events, find_gaps,
-        take_unjudged,
+        Comparison, Matching, Missing, Session, compare_inbox, consumer_statuses, covering, describe_events,
+        find_gaps, take_unjudged,
         watches::{self, Watch},
     },
     timestamp,
@@ -148,10 +148,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
     let mut is_clean = gaps.is_empty() && !has_unjudged && !has_older;
     if args.rewind && !missing.is_empty() {
-        // The last offset for a partition replaces the earlier ones.
-        let firsts = missing.keys().rev().map(|place| (place.topic.as_str(), place.partition, place.offset));
+        let firsts = covering(missing.keys()).start;
         let rewound =
-            group.commit(committed.offsets.iter().chain(firsts).collect(), committed.metadata).await;
+            group.commit(committed.offsets.iter().chain(firsts.iter()).collect(), committed.metadata).await;
         rewound.context("stop every member of the group, and wait for its session timeout")?;
         line(format_args!("rewound {name}; start the consumer"));
     } else if !missing.is_empty() {

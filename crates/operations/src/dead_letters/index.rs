@@ -10,12 +10,12 @@ use inbox::{
     internal::{ID_IN_REASON, Session},
     is_blocked_reason,
 };
-use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, admin, internal::Verbatim};
+use messaging::{DeadLetter, KafkaOptions, RangeReader, internal::Verbatim};
 use tokio_postgres::{Client, Row, types::Type};
 
-use super::{REDRIVE_BATCH, Subscription, TIMEOUT, envelope};
+use super::{REDRIVE_BATCH, Subscription, envelope};
 use crate::{
-    Result, error::Context, spool::hash, timestamp, verify::inbox::NumberedIds, watch::SKIPPED_REASON,
+    Result, error::Context, ranges, spool::hash, timestamp, verify::inbox::NumberedIds, watch::SKIPPED_REASON,
 };
 
 const BATCH_BYTES: usize = 8 << 20;
@@ -141,11 +141,8 @@ pub(crate) fn batches_by<T>(mut entries: &[T], size: fn(&T) -> usize) -> impl It
 }
 
 pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<RangeReader> {
-    let ranges = admin::offsets(kafka, topic, TIMEOUT).await?;
-    let from: Offsets =
-        (0..).zip(&ranges).map(|(partition, range)| (topic, partition, range.start)).collect();
-    let to: Offsets = (0..).zip(&ranges).map(|(partition, range)| (topic, partition, range.end)).collect();
-    Ok(RangeReader::new(kafka, topic, &from, &to))
+    let retained = ranges::retained(kafka, topic).await?;
+    Ok(RangeReader::new(kafka, topic, &retained.start, &retained.end))
 }
 
 /// The result of [`read`].

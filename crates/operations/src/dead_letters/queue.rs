@@ -29,7 +29,7 @@ use crate::{
     compaction,
     consumers::{decide, is_receiver},
     error::Context,
-    failures,
+    failures, ranges,
     spool::hash,
     timestamp,
 };
@@ -115,10 +115,8 @@ impl Queue {
             offset: entry.offset,
         };
         let wanted: BTreeMap<Place, usize> = entries.iter().map(place).zip(0..).collect();
-        // The last offset for a partition replaces the earlier ones.
-        let from: Offsets = wanted.keys().rev().map(|place| (topic, place.partition, place.offset)).collect();
-        let to: Offsets = wanted.keys().map(|place| (topic, place.partition, place.offset + 1)).collect();
-        let mut reader = RangeReader::new(&self.kafka, topic, &from, &to);
+        let range = ranges::covering(wanted.keys());
+        let mut reader = RangeReader::new(&self.kafka, topic, &range.start, &range.end);
         let mut letters = vec![None; entries.len()];
         self.loaded.clear();
         while let Some(records) = reader.next_verbatim().await? {
@@ -192,11 +190,9 @@ impl Queue {
 
         let selected: BTreeSet<Position> = entries.iter().map(Entry::first_position).collect();
         let from: Offsets = skipped.map(|one| (topic, one.partition, one.offset)).collect();
-        let ranges = messaging::admin::offsets(&self.kafka, topic, TIMEOUT).await?;
-        let read =
-            (0..).zip(ranges).filter(|(partition, _)| from.iter().any(|(_, found, _)| found == *partition));
-        let to: Offsets = read.clone().map(|(partition, range)| (topic, partition, range.end)).collect();
-        if read.clone().any(|(partition, range)| from.get(topic, partition) < range.start) {
+        let retained = ranges::retained(&self.kafka, topic).await?;
+        let to = from.zip(&retained.end, |_, end| end);
+        if from.zip(&retained.start, i64::max) != from {
             return Ok(Some(format!(
                 "Kafka has deleted records of {topic} that may be newer than a skipped event"
             )));

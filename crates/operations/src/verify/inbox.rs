@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -11,16 +12,11 @@ use inbox::internal::{
     Session,
     watches::{MissingEvent, Registration},
 };
-use messaging::{DeadLetter, Group, KafkaOptions, Offsets, RangeReader, Received, admin};
+use messaging::{DeadLetter, Group, KafkaOptions, Offsets, RangeReader, Received};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
-use crate::{
-    Result,
-    consumers::is_receiver,
-    dead_letters::{Subscription, TIMEOUT},
-    watch::SKIPPED_REASON,
-};
+use crate::{Result, consumers::is_receiver, dead_letters::Subscription, ranges, watch::SKIPPED_REASON};
 
 const MAX_KEY_BYTES: usize = 255;
 /// This many of each partition's newest dead letters are read first. They usually explain every recent record.
@@ -197,14 +193,10 @@ async fn remove_dead_lettered(
     to: &Offsets,
 ) -> Result<()> {
     let topic = subscription.dead_letter_topic();
-    let ranges = match admin::offsets(kafka, &topic, TIMEOUT).await {
+    let Range { start: starts, end: ends } = match ranges::retained(kafka, &topic).await {
         Err(messaging::Error::NoTopic(_)) => return Ok(()),
-        ranges => ranges?,
+        retained => retained?,
     };
-    let starts: Offsets =
-        (0..).zip(&ranges).map(|(partition, range)| (&*topic, partition, range.start)).collect();
-    let ends: Offsets =
-        (0..).zip(&ranges).map(|(partition, range)| (&*topic, partition, range.end)).collect();
     let recent = starts.zip(&ends, |start, end| start.max(end - RECENT_DEAD_LETTERS));
 
     let was_compared = |Place { topic, partition, offset }: &Place| {

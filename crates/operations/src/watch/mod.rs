@@ -5,7 +5,9 @@
 
 pub(crate) mod checker;
 pub(crate) mod cursors;
+mod history;
 pub(crate) mod register;
+mod round;
 
 use std::collections::BTreeMap;
 

@@ -8,36 +8,30 @@
 //! 3. Check that no outbox has a due timer or an unpublished row. The follow-ups are then in Kafka.
 //! 4. Check that the end offsets have not changed.
 
+mod skips;
+
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
 };
 
-use inbox::internal::{
-    ConsumerStatus, Session,
-    watches::{self, Watch},
-};
+use inbox::internal::{ConsumerStatus, Session, watches::Watch};
 use messaging::{Group, KafkaOptions, Offsets, admin, internal::peek};
 use outbox::internal::{connector, timers};
 
+use self::skips::Skips;
 use crate::{
     Database, Databases, Pool, Result,
     consumers::{consumer_statuses, require_migrated},
     dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
     failures::{self, Cause, Failure},
-    verify::{
-        inbox::{Comparison, Matching, compare_inbox},
-        unapplied::describe_events,
-    },
-    watch::{cursors, watches_in},
+    watch::watches_in,
 };
 
 /// A plain retry would repeat the effects of a handler that lacks `inbox_accept`.
 pub const NO_PROOF_ADVICE: &str = "the handler must commit inbox_accept with this consumer's name and ce-id; a \
     retry can repeat its effects, so first read \"Events without proof\" in the runbook";
 const MAX_LISTED_FAILURES: usize = 10;
-/// The number of each partition's newest records that are compared with the inbox of an unwatched consumer.
-const UNWATCHED_RECORDS: i64 = 10_000;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const STORED_OFFSETS: &str = "
     select topic, partition, max(next_offset) as next_offset from inbox_offsets
@@ -58,6 +52,10 @@ impl Obstacle {
 
     fn lasting(text: String) -> Self {
         Self { text, needs_operator: true }
+    }
+
+    fn of_gap(consumer: &str, gap: &str) -> Self {
+        Self::lasting(format!("{consumer}: gap in {gap}; see `brewctl inbox accept-gap`"))
     }
 
     fn of_failure(owner: &str, failure: &Failure, command: &str) -> Self {
@@ -96,17 +94,6 @@ impl Consumer<'_> {
     fn is_receiver(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.is_registered)
     }
-}
-
-fn describe_skipped(found: &Comparison) -> impl Iterator<Item = String> {
-    let without_id: usize = found.unexplained_without_id.values().sum();
-    let events = describe_events(found.missing.values().map(|missing| &missing.event), MAX_LISTED_FAILURES);
-    events.into_iter().chain((without_id > 0).then(|| format!("{without_id} record(s) without a known id")))
-}
-
-/// Whether any offset of `topic` lies between `from` and `to`.
-fn has_any(topic: &str, from: &Offsets, to: &Offsets) -> bool {
-    to.iter().any(|(name, partition, end)| name == topic && from.get(name, partition) < end)
 }
 
 /// A period in which the consumers had nothing to apply.
@@ -178,84 +165,13 @@ impl<'a> Outstanding<'a> {
         let ends = self.idle.as_ref().map(|idle| idle.ends.clone()).unwrap_or_default();
         let mut warnings = Vec::new();
         for consumer in self.find_consumers().await?.iter().filter(|consumer| consumer.status.is_none()) {
-            let Consumer { name, watch, topics, .. } = consumer;
-            let is_watched =
-                |topic| watch.as_ref().is_some_and(|watch| watch.registration.topics.contains(topic));
-            let starts = self.reader.starts(topics).await?;
-            let from = starts.zip(&ends, |start, end| start.max(end - UNWATCHED_RECORDS));
-
-            for topic in topics.iter().filter(|topic| !is_watched(topic)) {
-                let found = self.compare(consumer, topic, &Matching::default(), &from, &ends).await?;
-                warnings.extend(
-                    describe_skipped(&found).map(|event| format!("{name}: not in its inbox: {event}")),
-                );
-                if has_any(topic, &starts, &from) {
-                    warnings.push(format!(
-                        "{name}: only the newest records of {topic} were compared with its inbox"
-                    ));
-                }
-            }
+            warnings.extend(self.skips(consumer, &ends).in_unwatched_topics().await?);
         }
         Ok(warnings)
     }
 
-    async fn compare(
-        &mut self,
-        Consumer { database, name, .. }: &Consumer<'_>,
-        topic: &str,
-        matching: &Matching,
-        from: &Offsets,
-        to: &Offsets,
-    ) -> Result<Comparison> {
-        let subscription =
-            Subscription { database: (*database).clone(), topic: topic.to_owned(), consumer: name.clone() };
-        let client = self.pool.take(database).await?;
-        let found = compare_inbox(&client, self.kafka, &subscription, matching, from, to).await?;
-
-        self.pool.give_back(database, client);
-        Ok(found)
-    }
-
-    /// The consumer must have passed `ends`. An event that the console has not reported yet may still commit.
-    async fn check_watched(
-        &mut self,
-        consumer: &Consumer<'_>,
-        watch: &Watch,
-        ends: &Offsets,
-    ) -> Result<Vec<Obstacle>> {
-        let name = &consumer.name;
-        let client = self.pool.take(consumer.database).await?;
-        let session = Session::new(&client, name);
-        // The console stores a missing event or a gap no later than it moves the cursor, so this order misses none.
-        let cursors = cursors::offsets(session).await?;
-        let reported = watches::missing_events(session).await?;
-        let gaps = watches::find(session).await?.map(|watch| watch.gaps).unwrap_or_default();
-        self.pool.give_back(consumer.database, client);
-
-        let mut obstacles = Vec::new();
-        for event in describe_events(reported.iter(), MAX_LISTED_FAILURES) {
-            obstacles.push(Obstacle::lasting(format!("{name}: has skipped {event}; see `brewctl dlq list`")));
-        }
-        for gap in gaps {
-            obstacles
-                .push(Obstacle::lasting(format!("{name}: gap in {gap}; see `brewctl inbox accept-gap`")));
-        }
-
-        let from = cursors.zip(&self.reader.starts(&watch.registration.topics).await?, i64::max);
-        for topic in &watch.registration.topics {
-            let found =
-                self.compare(consumer, topic, &Matching::of(&watch.registration), &from, ends).await?;
-            obstacles.extend(
-                describe_skipped(&found)
-                    .map(|event| Obstacle::passing(format!("{name}: has skipped {event}"))),
-            );
-            if has_any(topic, &cursors, &from) {
-                obstacles.push(Obstacle::passing(format!(
-                    "{name}: Kafka has deleted unchecked records of {topic}"
-                )));
-            }
-        }
-        Ok(obstacles)
+    fn skips<'s>(&'s mut self, consumer: &'s Consumer<'_>, ends: &'s Offsets) -> Skips<'s> {
+        Skips { pool: &mut self.pool, kafka: self.kafka, reader: &self.reader, consumer, ends }
     }
 
     async fn find_consumers(&mut self) -> Result<Vec<Consumer<'a>>> {
@@ -319,7 +235,7 @@ impl<'a> Outstanding<'a> {
         }
 
         if let Some(watch) = consumer.watch.as_ref().filter(|_| obstacles.is_empty()) {
-            obstacles = self.check_watched(consumer, watch, ends).await?;
+            obstacles = self.skips(consumer, ends).in_watched_topics(watch).await?;
         }
 
         // The status is read again, because an offset also passes an event that is stored to wait.
@@ -329,10 +245,7 @@ impl<'a> Outstanding<'a> {
         if status.is_paused && (!obstacles.is_empty() || status.waiting() > 0) {
             obstacles = vec![Obstacle::lasting(format!("{name}: is paused; run `brewctl inbox resume`"))];
         }
-        for gap in &status.gaps {
-            obstacles
-                .push(Obstacle::lasting(format!("{name}: gap in {gap}; see `brewctl inbox accept-gap`")));
-        }
+        obstacles.extend(status.gaps.iter().map(|gap| Obstacle::of_gap(name, gap)));
         if status.waiting() > 0 {
             let failed =
                 failures::waiting_failures(&mut self.pool, database, name, MAX_LISTED_FAILURES).await?;
