@@ -27,8 +27,12 @@ create table if not exists outbox (
     created_at   timestamptz not null default now(),
     -- This column is deliberately not indexed, so that marking a row as published can be a HOT update.
     published_at timestamptz null,
-    -- The event's id, which stays unique even if a restored database reuses a row id.
-    event_id     uuid        not null default gen_random_uuid(),
+    -- The event's id, which stays unique even if a restored database reuses a row id. It is a UUID of version 7,
+    -- because ids that start with their time keep the inserts at one end of an inbox's index. The expression uses only
+    -- built-in functions, because a plain writer may not execute Brew's.
+    event_id     uuid        not null
+        default (lpad(to_hex((date_part('epoch', clock_timestamp()) * 1000)::bigint), 12, '0')
+                 || '7' || substr(gen_random_uuid()::text, 16))::uuid,
     -- If this is null, the Kafka record's event type is the payload's "type" field, or else "unknown".
     event_type   text        null,
     source       text        not null default 'unnamed',
@@ -536,7 +540,8 @@ create or replace function outbox_schedule_in(
 ) returns uuid language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
     path text := set_config('search_path', home || ', pg_temp', true);
-    new_id uuid := gen_random_uuid();
+    new_id uuid := (lpad(to_hex((date_part('epoch', clock_timestamp()) * 1000)::bigint), 12, '0')
+                    || '7' || substr(gen_random_uuid()::text, 16))::uuid;
 begin
     if (length(timer_key) between 1 and 255) is not true then
         raise check_violation using message = 'outbox_schedule: key must have 1 to 255 characters';

@@ -89,7 +89,7 @@ pub async fn append_with_spans(tx: &DatabaseTransaction, events: Vec<NewEvent>) 
     }
 
     let mut columns: [Vec<String>; 5] = Default::default();
-    let event_ids: Vec<Uuid> = events.iter().map(|_| Uuid::new_v4()).collect();
+    let event_ids: Vec<Uuid> = events.iter().map(|_| Uuid::now_v7()).collect();
     let mut spans: Vec<Span> = Vec::new();
     for (mut event, event_id) in events.into_iter().zip(&event_ids) {
         validate(&event)?;

@@ -56,5 +56,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0028_follow_up_timers"),
         migration!("0029_maintenance_state"),
         migration!("0030_stream_gaps"),
+        migration!("0031_time_ordered_ids"),
     ]
 }

@@ -1,11 +1,15 @@
 //! Tests that an appended event is stored if and only if the business change in the same transaction is stored.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
 
 use outbox::{NewEvent, append, append_already_locked, migrations};
 use sea_orm::{ConnectionTrait, TransactionTrait};
 use serde_json::json;
 use testkit::{TestDatabase, until};
+use uuid::{Uuid, Variant, Version};
 
 async fn shop() -> TestDatabase {
     let database = testkit::database(migrations("shop")).await;
@@ -152,4 +156,48 @@ async fn writer_with_only_the_documented_privileges_can_append() {
                   select outbox_append('a', 't', '{}')";
     writer.batch_execute(append).await.unwrap();
     assert_eq!(database.number("select count(*) from outbox").await, 2);
+}
+
+#[tokio::test]
+async fn every_writer_gets_an_event_id_of_version_7() {
+    let database = shop().await;
+    let tx = database.pool().await.begin().await.unwrap();
+    append(&tx, sold("rust")).await.unwrap();
+    tx.commit().await.unwrap();
+    let writes = "
+        insert into outbox (aggregate_id, topic, payload) select 'plain', 't', '{}' from generate_series(1, 1000);
+        select outbox_append('function', 't', '{}');
+        select outbox_schedule('timer', now() + interval '1 year', 'timer', 't', '{}')";
+    database.execute(writes).await;
+
+    let ids = "select event_id, now() from outbox union select event_id, now() from outbox_timers";
+    let rows = database.client().await.query(ids, &[]).await.unwrap();
+    assert_eq!(rows.len(), 1003);
+    for row in rows {
+        let id: Uuid = row.get("event_id");
+        assert_eq!(id.get_version(), Some(Version::SortRand), "{id}");
+        assert_eq!(id.get_variant(), Variant::RFC4122, "{id}");
+
+        let created = SystemTime::UNIX_EPOCH + Duration::from_secs(id.get_timestamp().unwrap().to_unix().0);
+        let now: SystemTime = row.get("now");
+        assert!((now - Duration::from_hours(1)..now + Duration::from_secs(1)).contains(&created), "{id}");
+    }
+}
+
+#[tokio::test]
+async fn migration_to_time_ordered_ids_keeps_the_rows_in_their_files() {
+    let mut before = migrations("shop");
+    let later =
+        before.split_off(before.iter().position(|one| one.name.ends_with("time_ordered_ids")).unwrap());
+    let database = testkit::database_without_template(before).await;
+    database.execute("select outbox_append('a', 't', '{}')").await;
+    let client = database.client().await;
+    let stored = async || {
+        let sql = "select concat_ws(' ', pg_relation_filenode(tableoid), ctid, event_id) from outbox";
+        client.query_one(sql, &[]).await.unwrap().get::<_, String>(0)
+    };
+    let old = stored().await;
+
+    client.batch_execute(&later[0].up).await.unwrap();
+    assert_eq!(stored().await, old);
 }
