@@ -12,7 +12,7 @@ from harness.installation import empty_folder, peak_mb, until
 from harness.watching import watch
 
 EVENTS = 200_000
-ROUNDS = 3
+ROUNDS = 5
 BATCH = 500
 HISTORY_FACTOR = 10
 CONSUMER = f"{sys.executable} {Path(__file__).resolve().with_name('rating_consumer.py')}"
@@ -54,17 +54,21 @@ def check(app: Application, total: int) -> str:
     return result
 
 
-with Application(empty_folder(sys.argv[1])) as app:
-    publish(app, EVENTS)
-    print(f"consumer {consume(app, EVENTS):.0f}/s")
+def fill(app: Application, events: int) -> None:
+    publish(app, events)
+    print(f"{events} ids: consumer {consume(app, events):.0f}/s")
     watch(app)
-    for _ in range(ROUNDS):
-        print(f"{EVENTS} ids: {check(app, EVENTS)}")
 
-    more = (HISTORY_FACTOR - 1) * EVENTS
-    publish(app, more)
-    print(f"consumer {consume(app, more):.0f}/s")
-    app.run("brewctl inbox unwatch --why benchmark")
-    watch(app)
+
+logs = empty_folder(sys.argv[1])
+with Application(logs / "young") as young, Application(logs / "old") as old:
+    fill(young, EVENTS)
+    fill(old, HISTORY_FACTOR * EVENTS)
+    # Otherwise, autovacuum and a checkpoint would run beside the first rounds.
+    for statement in ("vacuum analyze", "checkpoint"):
+        young.sql(statement)
+        old.sql(statement)
+
     for _ in range(ROUNDS):
-        print(f"{EVENTS + more} ids: {check(app, EVENTS + more)}")
+        print(f"{EVENTS} ids: {check(young, EVENTS)}")
+        print(f"{HISTORY_FACTOR * EVENTS} ids: {check(old, HISTORY_FACTOR * EVENTS)}")
