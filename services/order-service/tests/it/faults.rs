@@ -6,6 +6,11 @@ use tonic::Code;
 
 use crate::fixture::{Shop, order};
 
+/// The service's background tasks also wait for a lock on `orders`, and must not count as calls.
+const BLOCKED_CALLS: &str = "
+    select count(*) from pg_stat_activity
+     where datname = current_database() and wait_event_type = 'Lock' and query like '%insert into orders (customer,%'";
+
 #[tokio::test]
 async fn place_order_stores_no_order_if_the_outbox_insert_fails() {
     let shop = Shop::open().await;
@@ -69,11 +74,8 @@ async fn grpc_call_over_the_concurrency_limit_is_rejected_and_the_earlier_calls_
     let waiting = (0..MAX_CALLS).map(|_| shop.place(order(&[("latte", 1)])));
     let waiting = futures::future::join_all(waiting);
     let rejected = async {
-        // Wait until all `MAX_CALLS` calls are blocked by the table lock.
-        let blocked = "select count(*) from pg_stat_activity
-                       where datname = current_database() and wait_event_type = 'Lock'";
         testkit::until("all calls to wait for the lock", async || {
-            (shop.database.number(blocked).await == i64::try_from(MAX_CALLS).unwrap()).then_some(())
+            (shop.database.number(BLOCKED_CALLS).await == i64::try_from(MAX_CALLS).unwrap()).then_some(())
         })
         .await;
         let status = shop.place(order(&[("latte", 1)])).await.unwrap_err();
@@ -124,11 +126,9 @@ async fn blocked_grpc_calls_do_not_use_the_connections_reserved_for_background_w
     let mut client = shop.database.client().await;
     let lock = client.transaction().await.unwrap();
     lock.batch_execute("lock table orders in access exclusive mode").await.unwrap();
-    let blocked = "select count(*) from pg_locks
-                    where not granted and relation = 'orders'::regclass and mode = 'RowExclusiveLock'";
     let await_blocked = async |calls: i64| {
         testkit::until("blocked calls", async || {
-            (shop.database.number(blocked).await == calls).then_some(())
+            (shop.database.number(BLOCKED_CALLS).await == calls).then_some(())
         })
         .await;
     };
@@ -143,7 +143,7 @@ async fn blocked_grpc_calls_do_not_use_the_connections_reserved_for_background_w
         while let Some(refused) = calls.next().await {
             assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
         }
-        assert_eq!(shop.database.number(blocked).await, 2);
+        assert_eq!(shop.database.number(BLOCKED_CALLS).await, 2);
         lock.commit().await.unwrap();
     };
     tokio::join!(take_connection(0), take_connection(1), refuse_others);
