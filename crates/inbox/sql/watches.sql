@@ -1,4 +1,4 @@
--- Lists the watched consumers, or only $1. The placeholder stands for is_missing.sql.
+-- Lists the watched consumers, or only $1. The caller inserts is_missing.sql at the named placeholder.
 select consumer, consumer_group, topics, id_header, ignored_types, delay_ms, problem,
        checked_until is not null as was_checked,
        date_part('epoch', now() - coalesce(checked_until, registered_at)) as age_seconds,

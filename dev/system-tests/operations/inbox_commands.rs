@@ -16,7 +16,7 @@ async fn register(app: &Application) {
     app.database.execute(&insert).await;
 }
 
-/// Leaves what a 1.2.0 receiver would: `a=0` is rejected, and `a=1` to `a=3` are dead letters behind it.
+/// Creates the state of a 1.2.0 receiver: `a=0` is rejected, and `a=1` to `a=3` are dead letters behind it.
 async fn hold_key_with_dead_letters(app: &Application) {
     let Application { consumer, topic, .. } = app;
     let records = [0, 1, 2, 3].map(|offset: i64| Received {

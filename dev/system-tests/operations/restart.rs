@@ -72,7 +72,7 @@ async fn replay_in_several_passes_skips_exactly_the_consumed_dead_letters() {
     let mut orders = testkit::read("brew.orders.v1").await;
     orders.retain(|record| record.header("event-type") == Some("order.created"));
     for (number, order) in orders.iter().enumerate() {
-        // Every third order is a dead letter. The other ids stand for records of earlier topics with this name.
+        // Every third order is a dead letter. The other ids imitate records of earlier topics with this name.
         let ids = (1000..3000).chain(order.outbox_id().filter(|_| number % 3 == 0));
         let letters: Vec<_> = ids.map(|id| dead_letter(b"k", id, &order.place())).collect();
         assert_eq!(producer.send(letters, tokio::time::Instant::now() + timeout).await.why(), None);

@@ -105,7 +105,7 @@ impl Queue {
         self.unread.extract_if(.., |entry| is_selected(entry)).collect()
     }
 
-    /// Reads the dead letters of `entries`, in that order. One that Kafka has deleted meanwhile is left out.
+    /// Reads the dead letters of `entries`, in that order. Omits the records that Kafka has deleted meanwhile.
     #[doc(hidden)]
     pub async fn load(&mut self, entries: &[Entry]) -> Result<Vec<DeadLetter>> {
         let topic = self.topic.as_str();
@@ -130,7 +130,7 @@ impl Queue {
         Ok(letters.into_iter().flatten().collect())
     }
 
-    /// Looks up `key` in `waiting`, where it is escaped if the database's encoding cannot hold it.
+    /// Looks up `key` in `waiting`. A key that the database's encoding cannot represent is stored there escaped.
     #[doc(hidden)]
     #[must_use]
     pub fn waiting_count(&self, key: &str) -> i64 {
@@ -251,7 +251,7 @@ impl Queue {
     /// Sends `letters` back to the subscription's topic. After Kafka acknowledges a record, the consumer's database
     /// stores the redrive. A receiver also retries their waiting events, and then the events behind them.
     pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
-        // This comes first. Otherwise it could hold a key again after a 1.2.0 replica has applied the copy.
+        // Import before sending. A later import could block a key again after a 1.2.0 replica has applied the copy.
         if self.is_receiver {
             let originals = self.originals(letters);
             let tx = database::session::begin(&mut self.client).await?;

@@ -159,8 +159,8 @@ impl<'a> Outstanding<'a> {
         Ok(obstacles)
     }
 
-    /// Describes what consumers may have skipped in unwatched topics. Only a registration shows whether they were meant
-    /// to. Call it after a check without obstacles.
+    /// Describes the events that consumers may have skipped in unwatched topics. Only a registration shows whether a
+    /// consumer ignores them on purpose. Call it after a check without obstacles.
     pub async fn warnings(&mut self) -> Result<Vec<String>> {
         let ends = self.idle.as_ref().map(|idle| idle.ends.clone()).unwrap_or_default();
         let mut warnings = Vec::new();

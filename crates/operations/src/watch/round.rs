@@ -176,7 +176,7 @@ impl Round<'_> {
     }
 
     /// Extends the spans of idle partitions past their last transaction markers. A consumer may never commit past
-    /// a marker, and its deletion would later look like that of unchecked records.
+    /// a marker. When retention deletes that marker, the checker would report a gap.
     async fn pass_markers(&self, topic: &str, spans: &mut [Span<'_>]) -> Result<()> {
         let idle_end = |span: &Span<'_>| {
             let end = self.due.logs.get(span.name)?.end;
