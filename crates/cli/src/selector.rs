@@ -61,12 +61,11 @@ impl Selector {
     }
 }
 
-/// Adds the consumers' databases at `urls`. On the shop, it first adds those of the services in `BREW_ADDED_SERVICES`.
-pub(crate) fn with_inboxes(mut databases: Databases, urls: &[String]) -> anyhow::Result<Databases> {
-    let is_shop = databases.is_shop();
-    let (Databases::Shop(all) | Databases::Own(all)) = &mut databases;
+/// Adds the databases of the services in `BREW_ADDED_SERVICES`, if `databases` are the shop's.
+pub(crate) fn with_added_services(mut databases: Databases) -> anyhow::Result<Databases> {
+    let Databases::Shop(all) = &mut databases else { return Ok(databases) };
     let services = std::env::var("BREW_ADDED_SERVICES").unwrap_or_default();
-    for name in services.split(',').map(str::trim).filter(|name| is_shop && !name.is_empty()) {
+    for name in services.split(',').map(str::trim).filter(|name| !name.is_empty()) {
         let is_new = name.ends_with("-service") && all.iter().all(|known| known.name != name);
         ensure!(
             is_new,
@@ -75,7 +74,13 @@ pub(crate) fn with_inboxes(mut databases: Databases, urls: &[String]) -> anyhow:
         let url = operations::database_url(&all[0].url, &name.replace('-', "_"))?;
         all.push(Database { name: name.to_owned(), url });
     }
+    Ok(databases)
+}
 
+/// Adds the consumers' databases at `urls`.
+pub(crate) fn with_inboxes(mut databases: Databases, urls: &[String]) -> anyhow::Result<Databases> {
+    let is_shop = databases.is_shop();
+    let (Databases::Shop(all) | Databases::Own(all)) = &mut databases;
     for url in urls {
         // In a user's application, a second URL for the same database may have the login that can read the inbox.
         if all.iter().all(|known| known.url != *url && !(is_shop && is_same_schema(url, &known.url))) {

@@ -13,7 +13,7 @@ use operations::dead_letters::{self, Discovery, Filter, Queue};
 
 use crate::{
     force::Force,
-    selector::{INBOX_URL, Selector, with_inboxes},
+    selector::{INBOX_URL, Selector, with_added_services},
 };
 
 #[derive(Subcommand)]
@@ -65,7 +65,7 @@ pub(crate) struct QueueSelector {
 impl QueueSelector {
     /// Reads the selected dead letter topics. Skips the records that an operator has redriven or discarded.
     async fn open(&self) -> anyhow::Result<Vec<Queue>> {
-        let databases = with_inboxes(self.databases.databases(std::env::var(INBOX_URL).ok()).await?, &[])?;
+        let databases = with_added_services(self.databases.databases(std::env::var(INBOX_URL).ok()).await?)?;
         let kafka = self.databases.target.kafka_for(&databases)?;
         let topics = dead_letters::topics(&kafka).await?;
         let filter = Filter { consumer: self.of.as_deref(), topic: self.topic.as_deref() };

@@ -23,7 +23,9 @@ use tokio_postgres::Client;
 
 use crate::{
     force::Force,
-    selector::{INBOX_URL, OUTBOX_URL, Selector, announce_change, require_among, with_inboxes},
+    selector::{
+        INBOX_URL, OUTBOX_URL, Selector, announce_change, require_among, with_added_services, with_inboxes,
+    },
     target::Target,
 };
 
@@ -178,7 +180,7 @@ impl PipelineSelector {
     }
 
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
-        with_inboxes(self.outboxes.all().await?, &self.inbox_url)
+        with_inboxes(with_added_services(self.outboxes.all().await?)?, &self.inbox_url)
     }
 }
 
