@@ -96,7 +96,7 @@ const OUTBOX_COMMANDS: [&str; 13] = [
 ];
 
 /// Parses the process's arguments. The help needs a template, because clap has only one heading for subcommands.
-pub(crate) fn parse() -> Args {
+fn parse() -> Args {
     let program = Args::command();
     let list = |is_for_outbox| {
         let commands = program
@@ -135,8 +135,11 @@ pub(crate) fn mention_dev_variables() {
     }
 }
 
-pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    match args.command {
+pub(crate) async fn run() -> anyhow::Result<ExitCode> {
+    // Otherwise, a variable that is not UTF-8 would count as unset, and the command could use another database.
+    settings::environment()?;
+
+    match parse().command {
         Command::Dev(args) => dev::run(args).await,
         Command::Migrate(args) => publisher::run("migrate", args),
         Command::Doctor(args) => publisher::run("doctor", args),

@@ -23,12 +23,7 @@ use std::process::ExitCode;
 /// Parses this process's arguments, runs the subcommand and returns its exit code.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    let run = async {
-        // Otherwise, a variable that is not UTF-8 would count as unset, and the command could use another database.
-        settings::environment()?;
-        commands::run(commands::parse()).await
-    };
-    match run.await {
+    match commands::run().await {
         Ok(code) => code,
         Err(error) => {
             cli_common::output::note(format_args!("error: {error:#}"));
