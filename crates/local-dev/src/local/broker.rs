@@ -1,13 +1,11 @@
 //! Runs the embedded broker, an in-memory substitute for Kafka, as a separate process.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use messaging::EmbeddedBroker;
 
 use crate::{interrupt::Interrupt, output::line};
-
-use super::process::{Process, log_tail};
 
 const PREFIX: &str = "embedded broker at ";
 
@@ -25,17 +23,9 @@ pub(crate) async fn serve(_: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits up to 10 s for the broker to print its address to `log`, and returns that address.
-pub(crate) async fn wait_for_address(log: &Path, process: &Process) -> anyhow::Result<String> {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
-    loop {
-        let text = std::fs::read_to_string(log).context("failed to read the embedded broker's log")?;
-        if let Some(brokers) = text.lines().find_map(|text| text.strip_prefix(PREFIX)) {
-            return Ok(brokers.to_owned());
-        }
-        if !process.alive() || tokio::time::Instant::now() > deadline {
-            bail!("the embedded broker did not start; {}", log_tail(log));
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+/// Returns the address that the broker has printed to `log`.
+pub(crate) fn address(log: &Path) -> anyhow::Result<String> {
+    let text = std::fs::read_to_string(log).context("failed to read the embedded broker's log")?;
+    let brokers = text.lines().find_map(|text| text.strip_prefix(PREFIX));
+    Ok(brokers.context("the broker has not printed its address")?.to_owned())
 }

@@ -85,9 +85,8 @@ pub(crate) async fn up<const N: usize>(
     }
 
     for port in host_ports {
-        let opened = tokio::time::timeout(START_TIMEOUT, until_open(port)).await;
-        opened
-            .with_context(|| format!("{service} is healthy, but Docker has not opened 127.0.0.1:{port}"))?;
+        let is_open = tokio::time::timeout(START_TIMEOUT, until_open(port)).await.is_ok();
+        ensure!(is_open, "{service} is healthy, but Docker has not opened 127.0.0.1:{port}");
     }
     Ok(host_ports)
 }

@@ -157,8 +157,8 @@ async fn embedded(profile: &Profile) -> anyhow::Result<Kafka> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["local", "broker"]);
     let process = Process::start(&mut command, &log)?;
-    let brokers = broker::wait_for_address(&log, &process).await?;
-    process.wait_until_ready("the broker", &log, async || topics(&brokers).await).await?;
+    process.wait_until_ready("the broker", &log, async || topics(&broker::address(&log)?).await).await?;
+    let brokers = broker::address(&log)?;
     let what = "EMBEDDED broker, not Apache Kafka: records are kept in memory only".to_owned();
     Ok(Kafka { brokers, what, how: KafkaKind::Process(process) })
 }
