@@ -88,29 +88,18 @@ fn row(payment: &Payment) -> Json {
 }
 
 fn payment(row: Model) -> Result<Payment, DbErr> {
-    let Model {
-        order_id,
-        amount_minor,
-        currency,
-        token,
-        status,
-        cancel_requested,
-        authorization_id,
-        version,
-    } = row;
-    let order_id = parse_id(&order_id)?;
-    let status = Status::parse(&status)
-        .ok_or_else(|| DbErr::Type(format!("{order_id} has the unknown status {status}")))?;
+    let order_id = parse_id(&row.order_id)?;
+    let unknown = || DbErr::Type(format!("{order_id} has the unknown status {}", row.status));
 
     Ok(Payment {
         order_id,
-        amount_minor,
-        currency,
-        token,
-        status,
-        cancel_requested,
-        authorization_id,
-        version,
+        amount_minor: row.amount_minor,
+        status: Status::parse(&row.status).ok_or_else(unknown)?,
+        currency: row.currency,
+        token: row.token,
+        cancel_requested: row.cancel_requested,
+        authorization_id: row.authorization_id,
+        version: row.version,
     })
 }
 
