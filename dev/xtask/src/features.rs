@@ -9,7 +9,7 @@ pub(crate) fn check() -> anyhow::Result<Vec<String>> {
     let needed = crates_with_features("--workspace")?;
     let enabled = crates_with_features("--package=brewctl")?;
 
-    // A workspace package without features, such as an added service, is no dependency that would be compiled again.
+    // A workspace package without features, such as an added service, is always compiled in the same way.
     let is_plain_member = |line: &str| line.contains(" (/") && line.ends_with(')');
     let missing = needed.difference(&enabled).filter(|line| !line.is_empty() && !is_plain_member(line));
     Ok(missing.map(|line| format!("install/Cargo.toml: add a dev-dependency that enables {line}")).collect())
