@@ -40,7 +40,7 @@ pub(crate) struct Consumer {
     pub(crate) watch: Option<Watch>,
     pub(crate) topics: Vec<String>,
     /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the
-    /// group has committed no offset and is not a receiver's.
+    /// group has committed no offset and is not known to be one of Brew's own.
     pub(crate) lag: Option<i64>,
     pub(crate) lag_by_topic: BTreeMap<String, i64>,
     pub(crate) members: Vec<String>,
@@ -226,16 +226,20 @@ impl Followed {
         let next = starts.zip(&committed.offsets, i64::max);
         let lags = ends.zip(&next, |end, next| (end - next).max(0));
         let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
-        // A receiver's group always has the consumer's name, so its lag is known before its first commit.
+        consumer.members = group.members(&consumer.group).await?;
+        let is_rebalancing = async || group.has_members(&consumer.group).await.unwrap_or(false);
+        let has_members = !consumer.members.is_empty() || is_rebalancing().await;
+        // Brew's own consumers start at the oldest record, so their lag is known before their first commit.
+        // A receiver's group always has the consumer's name. A Rust consumer's has, if that group has members.
         let is_known = receiver.is_some()
+            || consumer.watch.is_none() && !consumer.statuses.is_empty() && has_members
             || lag == 0 && !topics.is_empty()
             || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
         consumer.lag = is_known.then_some(lag);
-        consumer.members = group.members(&consumer.group).await?;
         consumer.lag_by_topic.clear();
         consumer.is_stopped = false;
 
-        let patience = if consumer.members.is_empty() { Duration::ZERO } else { STUCK_AFTER };
+        let patience = if has_members { STUCK_AFTER } else { Duration::ZERO };
         let backlogs = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.backlog));
         let held_offsets = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.held_offsets));
         for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
@@ -250,7 +254,7 @@ impl Followed {
             // A large backlog pauses its partition. The age of the waiting events shows whether it drains.
             let has_backlog = backlogs.iter().any(|one| one.topic == topic && one.partition == partition);
             let is_held = held_offsets.contains(&&format!("{topic}/{partition}/{committed}"));
-            if end <= known.empty_until || has_backlog || is_held && !consumer.members.is_empty() {
+            if end <= known.empty_until || has_backlog || is_held && has_members {
                 known.since = None;
                 continue;
             }
@@ -265,7 +269,7 @@ impl Followed {
         }
 
         for backlog in backlogs {
-            consumer.is_stopped |= consumer.members.is_empty();
+            consumer.is_stopped |= !has_members;
             *consumer.lag_by_topic.entry(backlog.topic.clone()).or_default() += backlog.events;
             consumer.lag = consumer.lag.map(|lag| lag + backlog.events);
         }
