@@ -62,7 +62,7 @@ enum Command {
     Local(local::Command),
     #[cfg(feature = "lab")]
     #[command(flatten)]
-    Lab(crate::lab_commands::Command),
+    Lab(lab::internal::Command),
     /// Check that the databases, the topics and the payment ledger are consistent.
     ///
     /// Exit codes: 0 if all invariants hold, 1 if any is broken, 2 if some could not be checked.
@@ -159,7 +159,7 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
         Command::EndOffsets(args) => end_offsets::run(args).await,
         Command::Local(command) => local::run(command).await,
         #[cfg(feature = "lab")]
-        Command::Lab(command) => crate::lab_commands::run(command).await,
+        Command::Lab(command) => lab::internal::run(command).await,
         Command::Reconcile(args) => shop::reconcile::run(args).await,
         Command::Verify(args) => shop::verify::run(args).await,
         Command::Completions { shell } => {

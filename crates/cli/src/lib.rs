@@ -8,8 +8,6 @@ mod dlq;
 mod end_offsets;
 mod force;
 mod inbox;
-#[cfg(feature = "lab")]
-mod lab_commands;
 mod outbox;
 mod publisher;
 mod selector;

@@ -7,6 +7,8 @@
 pub mod bench;
 pub mod demo;
 pub mod dual_write;
+#[doc(hidden)]
+pub mod internal;
 pub mod load;
 pub mod local;
 #[cfg_attr(target_os = "linux", path = "resources/linux.rs")]

@@ -8,6 +8,7 @@ use std::{
 };
 
 use events::{Envelope, Place, header};
+use futures::future::BoxFuture;
 use inbox::internal::{
     Session,
     watches::{MissingEvent, Registration},
@@ -147,40 +148,42 @@ impl Comparison {
 }
 
 /// Compares the records between two sets of offsets with the inbox. A record without an id is not checked.
-pub async fn compare_inbox(
-    client: &Client,
-    kafka: &KafkaOptions,
-    subscription: &Subscription,
-    matching: &Matching,
-    from: &Offsets,
-    to: &Offsets,
-) -> Result<Comparison> {
-    let session = Session::new(client, &subscription.consumer);
-    let can_wait = is_receiver(session).await?;
+pub fn compare_inbox<'a>(
+    client: &'a Client,
+    kafka: &'a KafkaOptions,
+    subscription: &'a Subscription,
+    matching: &'a Matching,
+    from: &'a Offsets,
+    to: &'a Offsets,
+) -> BoxFuture<'a, Result<Comparison>> {
+    Box::pin(async move {
+        let session = Session::new(client, &subscription.consumer);
+        let can_wait = is_receiver(session).await?;
 
-    let mut found = Comparison::default();
-    let mut reader = RangeReader::new(kafka, &subscription.topic, from, to);
-    while let Some(records) = reader.next_batch().await? {
-        let numbered = NumberedIds::of(&records, matching);
-        // In the other order, an event that is applied between the two queries would seem to be missing.
-        let waiting = if can_wait { numbered.query(session, WAITING).await? } else { BTreeSet::new() };
-        let stored = numbered.in_inbox(session).await?;
+        let mut found = Comparison::default();
+        let mut reader = RangeReader::new(kafka, &subscription.topic, from, to);
+        while let Some(records) = reader.next_batch().await? {
+            let numbered = NumberedIds::of(&records, matching);
+            // In the other order, an event that is applied between the two queries would seem to be missing.
+            let waiting = if can_wait { numbered.query(session, WAITING).await? } else { BTreeSet::new() };
+            let stored = numbered.in_inbox(session).await?;
 
-        for (number, record) in (0..).zip(&records) {
-            if stored.contains(&number) {
-                found.add_applied(record);
-            } else if waiting.contains(&number) {
-                found.waiting += 1;
-            } else if !matching.ignores(record) {
-                found.add_unapplied(record, matching.ids(record).next());
+            for (number, record) in (0..).zip(&records) {
+                if stored.contains(&number) {
+                    found.add_applied(record);
+                } else if waiting.contains(&number) {
+                    found.waiting += 1;
+                } else if !matching.ignores(record) {
+                    found.add_unapplied(record, matching.ids(record).next());
+                }
             }
         }
-    }
 
-    if !found.is_explained() {
-        remove_dead_lettered(&mut found, kafka, subscription, matching, from, to).await?;
-    }
-    Ok(found)
+        if !found.is_explained() {
+            remove_dead_lettered(&mut found, kafka, subscription, matching, from, to).await?;
+        }
+        Ok(found)
+    })
 }
 
 /// Removes the records that the consumer itself has dead-lettered. A checker's dead letter explains nothing.

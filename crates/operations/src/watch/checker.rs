@@ -9,6 +9,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use inbox::internal::{Session, escape_text, watches};
 use messaging::KafkaOptions;
 use tokio::{
@@ -34,28 +35,13 @@ const REPORT: &str = "
      where consumer = $1";
 
 /// Checks the watched `consumer` until the future is dropped. `comparisons` limits the readers of all checkers.
-pub async fn run_checker(
+pub fn run_checker(
     database: Database,
     kafka: KafkaOptions,
     consumer: String,
     comparisons: Arc<Semaphore>,
-) -> Infallible {
-    let mut checker =
-        Checker { database, kafka, consumer, comparisons, pool: Pool::default(), history: None };
-    loop {
-        let timed_out = |_| Err(Error::Unfinished(format!("a check took longer than {ROUND_TIMEOUT:?}")));
-        let pause = match timeout(ROUND_TIMEOUT, checker.round()).await.unwrap_or_else(timed_out) {
-            Ok(pause) => pause,
-            Err(error) => {
-                let error = telemetry::chain(&error);
-                tracing::warn!(consumer = checker.consumer, error, "failed to check for skipped events");
-                // If the database is the cause, the check shows as overdue instead.
-                let _unreported = timeout(MAX_PAUSE, checker.report_error(&error)).await;
-                MAX_PAUSE
-            }
-        };
-        sleep(pause).await;
-    }
+) -> BoxFuture<'static, Infallible> {
+    Box::pin(Checker { database, kafka, consumer, comparisons, pool: Pool::default(), history: None }.run())
 }
 
 struct Checker {
@@ -68,6 +54,23 @@ struct Checker {
 }
 
 impl Checker {
+    async fn run(mut self) -> Infallible {
+        loop {
+            let timed_out = |_| Err(Error::Unfinished(format!("a check took longer than {ROUND_TIMEOUT:?}")));
+            let pause = match timeout(ROUND_TIMEOUT, self.round()).await.unwrap_or_else(timed_out) {
+                Ok(pause) => pause,
+                Err(error) => {
+                    let error = telemetry::chain(&error);
+                    tracing::warn!(consumer = self.consumer, error, "failed to check for skipped events");
+                    // If the database is the cause, the check shows as overdue instead.
+                    let _unreported = timeout(MAX_PAUSE, self.report_error(&error)).await;
+                    MAX_PAUSE
+                }
+            };
+            sleep(pause).await;
+        }
+    }
+
     /// Returns the pause before the next round.
     async fn round(&mut self) -> Result<Duration> {
         let client = self.pool.take(&self.database).await?;

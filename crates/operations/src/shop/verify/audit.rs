@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -56,27 +57,30 @@ impl Spools {
 }
 
 /// Checks every invariant once. Shows a progress bar if standard error is a terminal.
-pub async fn audit(servers: &Servers) -> Result<(Totals, Vec<Finding>)> {
-    let sources = Sources::open(servers).await?;
-    let expected = sources.estimate().await?;
-    let spools = Spools { by_event: Spool::new(expected)?, by_aggregate: Spool::new(expected)?, facts: 0 };
-    let (spools, ()) = spool::fill(spools, Spools::add, expected, |facts| sources.read(facts)).await?;
+pub fn audit(servers: &Servers) -> BoxFuture<'_, Result<(Totals, Vec<Finding>)>> {
+    Box::pin(async move {
+        let sources = Sources::open(servers).await?;
+        let expected = sources.estimate().await?;
+        let spools =
+            Spools { by_event: Spool::new(expected)?, by_aggregate: Spool::new(expected)?, facts: 0 };
+        let (spools, ()) = spool::fill(spools, Spools::add, expected, |facts| sources.read(facts)).await?;
 
-    spawn_blocking(move || {
-        let mut totals = Totals { facts: spools.facts, ..Totals::default() };
-        let mut findings = invariants::unchecked();
-        for (grouping, spool) in
-            [(Grouping::ByEvent, spools.by_event), (Grouping::ByAggregate, spools.by_aggregate)]
-        {
-            spool.for_each_bucket(|bucket: Evidence| {
-                invariants::check_bucket(&mut findings, grouping, &bucket);
-                if grouping == Grouping::ByAggregate {
-                    totals.add(&bucket);
-                }
-                Ok(())
-            })?;
-        }
-        Ok((totals, findings))
+        spawn_blocking(move || {
+            let mut totals = Totals { facts: spools.facts, ..Totals::default() };
+            let mut findings = invariants::unchecked();
+            for (grouping, spool) in
+                [(Grouping::ByEvent, spools.by_event), (Grouping::ByAggregate, spools.by_aggregate)]
+            {
+                spool.for_each_bucket(|bucket: Evidence| {
+                    invariants::check_bucket(&mut findings, grouping, &bucket);
+                    if grouping == Grouping::ByAggregate {
+                        totals.add(&bucket);
+                    }
+                    Ok(())
+                })?;
+            }
+            Ok((totals, findings))
+        })
+        .await?
     })
-    .await?
 }

@@ -13,6 +13,7 @@ mod stale;
 
 use std::time::SystemTime;
 
+use futures::future::BoxFuture;
 use messaging::KafkaOptions;
 use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 use serde::Serialize;
@@ -98,21 +99,27 @@ pub struct InvertedRow {
 /// Compares the rows in `window` with Kafka.
 ///
 /// Runs in bounded memory, and shows a progress bar if standard error is a terminal.
-pub async fn verify(client: &mut Client, kafka: &KafkaOptions, window: &Window) -> Result<Report> {
-    if is_spill(client).await? {
-        return Err(crate::Error::Invalid(NO_STORED_ROWS.to_owned()));
-    }
-    let Estimate { rows, facts, key_uses, compacted } = sources::estimate(client, kafka, window).await?;
-    let spools = Spools { by_event: Spool::new(facts)?, by_key: Spool::new(key_uses)? };
-    let read = async |facts| sources::read(client, kafka, window, &compacted, &facts).await;
-    let (spools, topics) = spool::fill(spools, Spools::add, facts + key_uses, read).await?;
-    let partitioner = kafka.partitioner();
-    let check = move || {
-        let mut report = compare::compare(spools.by_event, topics, rows, partitioner)?;
-        stale::add(spools.by_key, &mut report)?;
-        Ok(report)
-    };
-    tokio::task::spawn_blocking(check).await?
+pub fn verify<'a>(
+    client: &'a mut Client,
+    kafka: &'a KafkaOptions,
+    window: &'a Window,
+) -> BoxFuture<'a, Result<Report>> {
+    Box::pin(async move {
+        if is_spill(client).await? {
+            return Err(crate::Error::Invalid(NO_STORED_ROWS.to_owned()));
+        }
+        let Estimate { rows, facts, key_uses, compacted } = sources::estimate(client, kafka, window).await?;
+        let spools = Spools { by_event: Spool::new(facts)?, by_key: Spool::new(key_uses)? };
+        let read = async |facts| sources::read(client, kafka, window, &compacted, &facts).await;
+        let (spools, topics) = spool::fill(spools, Spools::add, facts + key_uses, read).await?;
+        let partitioner = kafka.partitioner();
+        let check = move || {
+            let mut report = compare::compare(spools.by_event, topics, rows, partitioner)?;
+            stale::add(spools.by_key, &mut report)?;
+            Ok(report)
+        };
+        tokio::task::spawn_blocking(check).await?
+    })
 }
 
 struct Spools {

@@ -1,11 +1,13 @@
-//! The demo and benchmark subcommands, which are built only with the `lab` feature.
+//! The subcommands that this crate adds to `brewctl`. They can change in any release.
 
 use std::process::ExitCode;
 
-use lab::{bench, demo, dual_write, load, shop, steps, trace};
+use futures::future::LocalBoxFuture;
+
+use crate::{bench, demo, dual_write, load, shop, steps, trace};
 
 #[derive(clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Show an order's trace from Jaeger.
     Trace(trace::Args),
     /// Start a temporary shop with Jaeger, place one order, then show and check its trace.
@@ -30,16 +32,19 @@ pub(crate) enum Command {
     Storm(shop::StormArgs),
 }
 
-pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    match command {
-        Command::Trace(args) => trace::run(args).await,
-        Command::TraceDemo(args) => trace::demo(args).await,
-        Command::Lab(command) => steps::run(command).await,
-        Command::Demo(args) => demo::run(args).await,
-        Command::DualWrite(args) => dual_write::run(args).await,
-        Command::Shop(args) => shop::run(args).await,
-        Command::Load(args) => load::run(args).await,
-        Command::Bench(args) => bench::run(args).await,
-        Command::Storm(args) => shop::storm(args).await,
-    }
+/// The future is boxed, so that the load generators are optimised although `cli` is not.
+pub fn run(command: Command) -> LocalBoxFuture<'static, anyhow::Result<ExitCode>> {
+    Box::pin(async move {
+        match command {
+            Command::Trace(args) => trace::run(args).await,
+            Command::TraceDemo(args) => trace::demo(args).await,
+            Command::Lab(command) => steps::run(command).await,
+            Command::Demo(args) => demo::run(args).await,
+            Command::DualWrite(args) => dual_write::run(args).await,
+            Command::Shop(args) => shop::run(args).await,
+            Command::Load(args) => load::run(args).await,
+            Command::Bench(args) => bench::run(args).await,
+            Command::Storm(args) => shop::storm(args).await,
+        }
+    })
 }
