@@ -66,8 +66,13 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Op
 
     // Find the shop's capacity by doubling the order rate until the shop falls behind. These runs also warm the shop
     // up.
-    let mut plan =
-        Plan { rate: FIRST_GUESS, duration: args.shop_duration, retry_rejected: false, provider_delay: None };
+    let mut plan = Plan {
+        rate: FIRST_GUESS,
+        duration: args.shop_duration,
+        traffic: load::Traffic::Plain,
+        retry_rejected: false,
+        provider_delay: None,
+    };
     loop {
         let reached = capacity(&run(plan).await?)?;
         if reached < plan.rate * 3 / 4 {

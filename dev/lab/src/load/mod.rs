@@ -5,6 +5,7 @@ mod failed_server;
 pub(crate) mod pgbench;
 mod place;
 mod seed;
+mod traffic;
 mod usage;
 
 use std::{process::ExitCode, time::Duration};
@@ -28,6 +29,7 @@ pub(crate) use pgbench::pgbench;
 pub(crate) use place::Plan;
 use place::{Acceptance, place_orders};
 pub(crate) use seed::store_orders;
+pub(crate) use traffic::Traffic;
 use usage::{Meter, Usage};
 
 /// The maximum wait for the shop to finish its orders.
@@ -52,6 +54,15 @@ pub struct Args {
     /// How long to place orders, from 100ms to 1h.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
+    /// Place mixed traffic, chosen from this seed, instead of single products that all succeed.
+    ///
+    /// An order then has up to three products. One order in ten is cancelled. Declined cards, sold-out products and
+    /// repeated requests are each one in twenty.
+    #[arg(long, value_name = "SEED")]
+    mix: Option<u64>,
+    /// Order only panettone, which sells out at once.
+    #[arg(long, conflicts_with = "mix")]
+    rush: bool,
     /// If an overloaded shop rejects an order, count it as rejected instead of retrying it. Retries would raise the
     /// request rate above --rate.
     #[arg(long)]
@@ -114,6 +125,11 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let plan = Plan {
         rate: args.rate,
         duration: args.duration,
+        traffic: match args.mix {
+            Some(seed) => Traffic::Mixed { seed },
+            None if args.rush => Traffic::Rush,
+            None => Traffic::Plain,
+        },
         retry_rejected: !args.no_retry,
         provider_delay: args.provider_delay,
     };

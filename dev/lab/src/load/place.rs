@@ -8,11 +8,12 @@ use backon::{ConstantBuilder, ExponentialBuilder, Retryable};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use operations::client::{Orders, Server};
+use proto::order::v1::{CancelOrderRequest, PlaceOrderRequest};
 use serde::Serialize;
 use tokio::{task::JoinSet, time::Instant};
 use tonic::{Code, Status};
 
-use crate::sample_orders::{MENU, order_request};
+use super::traffic::{Traffic, Visit};
 
 /// The maximum number of orders that await a response at once. At this limit, the next order waits until a response
 /// arrives.
@@ -30,6 +31,7 @@ pub(crate) struct Plan {
     /// Orders per second.
     pub(crate) rate: u32,
     pub(crate) duration: Duration,
+    pub(crate) traffic: Traffic,
     /// Whether to retry an order that an overloaded shop rejects with `RESOURCE_EXHAUSTED`.
     pub(crate) retry_rejected: bool,
     /// The payment provider's delay per call, in milliseconds.
@@ -53,7 +55,7 @@ pub(crate) struct Acceptance {
 }
 
 enum Outcome {
-    Accepted { latency: Duration, retries: u64 },
+    Accepted { order_id: String, latency: Duration, retries: u64 },
     Rejected,
     Failed(String),
 }
@@ -71,7 +73,7 @@ pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<
     let mut record = |outcome| {
         bar.inc(1);
         match outcome {
-            Outcome::Accepted { latency, retries } => {
+            Outcome::Accepted { latency, retries, .. } => {
                 latency_us += latency.as_micros() as u64;
                 seen.retries += retries;
             }
@@ -86,7 +88,7 @@ pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<
     for number in 0..count {
         let due = began + Duration::from_secs_f64(number as f64 / f64::from(plan.rate));
         tokio::time::sleep_until(due).await;
-        calls.spawn(place(client.clone(), plan, number, due));
+        calls.spawn(visit(client.clone(), plan, number, due));
         while let Some(done) =
             if calls.len() >= MAX_IN_FLIGHT { calls.join_next().await } else { calls.try_join_next() }
         {
@@ -111,11 +113,31 @@ pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<
     })
 }
 
-/// Places one order and returns the outcome. Retries use the same idempotency key, as those of a real client would.
-async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome {
-    let sku = MENU[number as usize % MENU.len()];
+/// Plays one customer, and returns the outcome of their order.
+async fn visit(mut client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome {
     let token = plan.provider_delay.map_or("tok_good".to_owned(), |ms| format!("tok_delay_{ms}"));
-    let request = order_request(&format!("customer-{}", number % 20), &[(sku, 1)], &token);
+    let Visit { request, repeats, cancel_after } = plan.traffic.visit(number, &token);
+    let outcome = place(client.clone(), plan, &request, due).await;
+    let Outcome::Accepted { order_id, .. } = &outcome else { return outcome };
+
+    // A repeat can be rejected like any other request, but it must never place a second order.
+    if repeats
+        && let Outcome::Accepted { order_id: second, .. } = place(client.clone(), plan, &request, due).await
+        && second != *order_id
+    {
+        return Outcome::Failed(format!("repeating the request of {order_id} placed {second}"));
+    }
+
+    if let Some(delay) = cancel_after {
+        tokio::time::sleep(delay).await;
+        let cancel = client.cancel_order(CancelOrderRequest { order_id: order_id.clone() });
+        let _too_late_or_lost = tokio::time::timeout(CALL_TIMEOUT, cancel).await;
+    }
+    outcome
+}
+
+/// Places one order and returns the outcome. Retries use the same idempotency key, as those of a real client would.
+async fn place(client: Orders, plan: Plan, request: &PlaceOrderRequest, due: Instant) -> Outcome {
     let (mut retries, mut last) = (0, String::new());
     let describe = |status: &Status| format!("{} ({:?})", status.message(), status.code());
     let try_once = || {
@@ -145,7 +167,10 @@ async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome
             last = describe(status);
         });
     match tokio::time::timeout(CALL_TIMEOUT, placing).await {
-        Ok(Ok(_)) => Outcome::Accepted { latency: due.elapsed(), retries },
+        Ok(Ok(placed)) => {
+            let order_id = placed.into_inner().order.unwrap_or_default().order_id;
+            Outcome::Accepted { order_id, latency: due.elapsed(), retries }
+        }
         Ok(Err(status)) if status.code() == Code::ResourceExhausted => Outcome::Rejected,
         Ok(Err(status)) => Outcome::Failed(describe(&status)),
         Err(_) if last.is_empty() => Outcome::Failed(format!("no response within {CALL_TIMEOUT:?}")),
