@@ -3,7 +3,7 @@
 use crate::{ConnectionString, ConnectionStringError, connection_string::syntax::keywords};
 pub use crate::{
     connection_string::schema::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
-    failure::{database_error, is_event_error, sqlstate},
+    failure::{database_error, is_event_error, is_lock_error, lets_event_wait, may_be_bad_event, sqlstate},
     holders::{BUSY_TABLES, Holder, LOCK_HOLDERS, await_next_attempt, lasting_holder},
     traced::TracedStatement,
 };

@@ -7,7 +7,7 @@ pub use crate::{
         BatchError,
         manual::ManualMember,
         tracking::{Stamps, check_after, gap_of, stamps_of},
-        waiting::Evidence,
+        waiting::{Culprit, Evidence},
     },
     headers::Exact,
     missing_topics::{TopicGroup, create_missing_topics, forbids_topic_creation},

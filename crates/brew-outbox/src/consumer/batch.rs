@@ -1,13 +1,22 @@
 //! The consumer loop, which decodes each batch and applies it in the transaction of `transaction.rs`.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
 
-use messaging::{ApplyError, HeldBack, Processing, Progress, Step, internal::BatchError};
+use messaging::{
+    ApplyError, HeldBack, Processing, Progress, Step,
+    internal::{BatchError, Culprit},
+};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 
 use super::{
-    Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received, catch_up::CatchUp,
-    failure::Cause, transaction::Transacted,
+    Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received,
+    catch_up::CatchUp,
+    failure::Cause,
+    isolation::LockTimeout,
+    transaction::{Attempt, Transacted},
 };
 use crate::CancellationToken;
 
@@ -64,6 +73,15 @@ pub struct Batch<'a, E> {
     /// Whether the previous attempt at this batch conflicted with another transaction. If so, a handler that normally
     /// reads rows without locking them can lock them first, to avoid a second conflict.
     pub after_conflict: bool,
+    pub(super) working_types: &'a OnceLock<Vec<&'static str>>,
+}
+
+impl<E> Batch<'_, E> {
+    /// Names the event types whose usual work this batch has done. By default, every success shows that its type works.
+    #[doc(hidden)]
+    pub fn set_working_types(&self, event_types: Vec<&'static str>) {
+        self.working_types.get_or_init(|| event_types);
+    }
 }
 
 /// The result of processing one record.
@@ -195,6 +213,7 @@ impl Consumer {
         handler: &H,
         records: &[Arc<Option<Decoded<H::Event>>>],
         steps: &[Step],
+        lock_timeout: Option<LockTimeout>,
     ) -> Result<Progress, Failure> {
         let began = Instant::now();
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
@@ -205,19 +224,24 @@ impl Consumer {
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));
 
         let mut output = None;
+        let mut working_types = None;
         let mut behind = None;
         let mut cause = Cause::Other;
         let attempts = async {
-            let transacted = match self.transact(handler, &wanted, &envelopes, steps, false).await {
-                Err(Failure { error: ApplyError::Conflict(_), .. }) => {
-                    self.transact(handler, &wanted, &envelopes, steps, true).await
+            let first = Attempt { lock_timeout, after_conflict: false };
+            let is_lock_timeout = |cause| lock_timeout.is_some() && cause == Cause::Reported(Culprit::Lock);
+            let transacted = match self.transact(handler, &wanted, &envelopes, steps, first).await {
+                Err(Failure { error: ApplyError::Conflict(_), cause }) if !is_lock_timeout(cause) => {
+                    let second = Attempt { after_conflict: true, ..first };
+                    self.transact(handler, &wanted, &envelopes, steps, second).await
                 }
-                first => first,
+                transacted => transacted,
             };
             match transacted {
-                Ok(Transacted::Committed(accepted, result)) => {
-                    output = result;
-                    Ok(accepted)
+                Ok(Transacted::Committed(committed)) => {
+                    output = committed.output;
+                    working_types = committed.working_types;
+                    Ok(committed.accepted)
                 }
                 Ok(Transacted::Behind(offsets)) => {
                     behind = Some(offsets);
@@ -237,7 +261,7 @@ impl Consumer {
 
         if let Some(isolation) = &self.isolation {
             let new = wanted.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
-            isolation.record_successes(&Vec::from_iter(new.map(|(one, _)| *one)), began);
+            isolation.record_successes(&Vec::from_iter(new.map(|(one, _)| *one)), working_types, began);
         }
 
         let outcomes = wanted.iter().zip(&accepted).map(|(one, accepted)| Outcome {

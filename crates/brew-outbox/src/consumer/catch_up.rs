@@ -103,7 +103,8 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
 
         for batch in decoded.chunks(self.consumer.options.batch_max_records.max(1)) {
             self.check_deadline()?;
-            let Progress::Applied(held) = self.consumer.apply(self.handler, batch, &self.checks).await?
+            let Progress::Applied(held) =
+                self.consumer.apply(self.handler, batch, &self.checks, None).await?
             else {
                 return Err(Failure::retry("the database is behind the consumer"));
             };

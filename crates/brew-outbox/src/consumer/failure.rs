@@ -2,8 +2,10 @@
 
 use std::fmt::Display;
 
-use database::internal::{is_event_error, sqlstate};
-use messaging::ApplyError;
+use database::internal::{
+    database_error, is_event_error, is_lock_error, lets_event_wait, may_be_bad_event, sqlstate,
+};
+use messaging::{ApplyError, internal::Culprit};
 use sea_orm::DbErr;
 
 /// The reason why a handler did not apply an event. The `?` operator converts a database error into this type. After a
@@ -17,13 +19,29 @@ pub struct Failure {
 }
 
 /// Decides whether a consumer that isolates failures lets the event wait.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// One of the handler's errors that [`super::Consumer::isolate_failures`] lists.
-    ListedError,
+    /// An exception from PL/pgSQL, a missing row or a failed conversion. A draining consumer isolates only these.
+    EventError,
     /// Postgres has refused the handler's data, with SQLSTATE class 22 or 23.
     InvalidData,
+    /// Any other error that Postgres has reported for the handler, unless the server is at fault.
+    Reported(Culprit),
     Other,
+}
+
+impl Cause {
+    fn reported(error: &DbErr) -> Self {
+        if !lets_event_wait(error) {
+            Self::Other
+        } else if is_lock_error(error) {
+            Self::Reported(Culprit::Lock)
+        } else if may_be_bad_event(error) {
+            Self::Reported(Culprit::Event)
+        } else {
+            Self::Reported(Culprit::Database)
+        }
+    }
 }
 
 impl Failure {
@@ -55,12 +73,13 @@ impl From<DbErr> for Failure {
         if sqlstate(&error).as_deref() == Some("25P02") {
             return Self::dead_letter("the handler ignored a database error, which aborted its transaction");
         }
+        let cause = Cause::reported(&error);
         match database::failure(&error) {
-            database::Failure::Conflict => ApplyError::Conflict(error.to_string()).into(),
+            database::Failure::Conflict => Self { cause, error: ApplyError::Conflict(error.to_string()) },
             database::Failure::Unavailable if is_event_error(&error) => {
-                Self { cause: Cause::ListedError, ..Self::retry(error) }
+                Self { cause: Cause::EventError, ..Self::retry(error) }
             }
-            database::Failure::Unavailable => Self::retry(error),
+            database::Failure::Unavailable => Self { cause, ..Self::retry(error) },
             database::Failure::Data => Self { cause: Cause::InvalidData, ..Self::dead_letter(error) },
         }
     }
@@ -80,7 +99,10 @@ impl From<crate::Error> for Failure {
         let why = telemetry::chain(&error);
         match error {
             crate::Error::Json(_) | crate::Error::FollowUpIsNotJson => Self::dead_letter(why),
-            _ => Self::retry(why),
+            _ => Self {
+                cause: database_error(&error).map_or(Cause::Other, Cause::reported),
+                ..Self::retry(why)
+            },
         }
     }
 }

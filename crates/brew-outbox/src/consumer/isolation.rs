@@ -10,7 +10,7 @@ use std::{
 use events::header;
 use messaging::{
     ApplyError, Progress, Step,
-    internal::{BatchError, Evidence, report_stuck_keys},
+    internal::{BatchError, Culprit, Evidence, report_stuck_keys},
 };
 
 use super::{BatchHandler, ConsumeMode, Consumer, batch::Decoded, failure::Cause, streaks::Streaks};
@@ -18,6 +18,24 @@ use super::{BatchHandler, ConsumeMode, Consumer, batch::Decoded, failure::Cause,
 /// The delays between the attempts of an event in a draining consumer. Its other records wait meanwhile.
 const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the handler of a running consumer that isolates failures waits for a lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockTimeout {
+    /// Long enough for another member's batch to commit.
+    Normal,
+    /// A lock is known to block some events, and each attempt at one of them delays all others.
+    Brief,
+}
+
+impl LockTimeout {
+    pub(super) fn sql(self) -> &'static str {
+        match self {
+            Self::Normal => "set local lock_timeout = '2s'",
+            Self::Brief => "set local lock_timeout = '10ms'",
+        }
+    }
+}
 
 /// The state that the group members of one process share.
 #[derive(Default)]
@@ -27,12 +45,23 @@ pub(super) struct Isolation {
 }
 
 impl Isolation {
-    /// Call this only for new events, because a duplicate does not reach the handler.
-    pub(super) fn record_successes<E>(&self, events: &[&Decoded<E>], began: Instant) {
-        self.evidence.record_successes(events.iter().map(|one| one.envelope.event_type.as_str()), began);
+    /// Call this only for new events, because a duplicate does not reach the handler. `working_types` is what the
+    /// handler has passed to [`Batch::set_working_types`](super::Batch::set_working_types).
+    pub(super) fn record_successes<E>(
+        &self,
+        events: &[&Decoded<E>],
+        working_types: Option<Vec<&str>>,
+        began: Instant,
+    ) {
+        let all_types = || Vec::from_iter(events.iter().map(|one| one.envelope.event_type.as_str()));
+        self.evidence.record_successes(working_types.unwrap_or_else(all_types).into_iter(), began);
 
         let mut failures = self.streaks.failures();
         events.iter().for_each(|one| failures.record_success(&one.envelope, &one.first_place));
+    }
+
+    fn lock_timeout(&self) -> LockTimeout {
+        if self.evidence.has_blocking_lock(Instant::now()) { LockTimeout::Brief } else { LockTimeout::Normal }
     }
 
     pub(super) async fn report_stuck_keys(&self, consumer: &str) -> Infallible {
@@ -53,20 +82,27 @@ impl Consumer {
         steps: &[Step],
         mode: ConsumeMode,
     ) -> Result<Progress, BatchError> {
+        let is_running = mode == ConsumeMode::Forever;
         let mut quick_delays = QUICK_DELAYS.into_iter();
         loop {
-            let failure = match self.apply(handler, records, steps).await {
+            let lock_timeout = self.isolation.as_deref().filter(|_| is_running).map(Isolation::lock_timeout);
+            let failure = match self.apply(handler, records, steps, lock_timeout).await {
                 Ok(progress) => return Ok(progress),
                 Err(failure) => failure,
             };
-            let may_heal = match failure.cause {
-                Cause::ListedError => true,
-                Cause::InvalidData => self.invalid_data_waits && mode == ConsumeMode::Forever,
-                Cause::Other => false,
+
+            let culprit = match failure.cause {
+                Cause::EventError => Some(Culprit::Event),
+                Cause::InvalidData if is_running && self.invalid_data_waits => Some(Culprit::Event),
+                Cause::Reported(culprit) if is_running => Some(culprit),
+                Cause::InvalidData | Cause::Reported(_) | Cause::Other => None,
             };
-            let Some(isolation) = self.isolation.as_ref().filter(|_| may_heal) else {
+            let (Some(isolation), Some(culprit)) = (&self.isolation, culprit) else {
                 return Err(failure.error.into());
             };
+            if culprit == Culprit::Lock && lock_timeout == Some(LockTimeout::Normal) {
+                isolation.evidence.record_lock_timeout(Instant::now());
+            }
             let (ApplyError::Conflict(reason) | ApplyError::Unavailable(reason) | ApplyError::Data(reason)) =
                 &failure.error;
 
@@ -77,9 +113,10 @@ impl Consumer {
             let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else {
                 return Err(failure.error.into());
             };
-            if mode == ConsumeMode::Forever {
+            if is_running {
                 return Err(BatchError::Event {
                     event_type: envelope.event_type.clone(),
+                    culprit,
                     reason: reason.clone(),
                 });
             }

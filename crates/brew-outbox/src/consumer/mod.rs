@@ -106,17 +106,21 @@ impl Consumer {
     }
 
     /// Keeps one failing event from holding up the other keys. The event waits in memory with its key's later events,
-    /// if its handler or its commit fails with one of these errors:
+    /// if its handler or its commit fails with a database error, unless the server or the connection is at fault. The
+    /// handler waits at most two seconds for a lock.
     ///
-    /// - an exception that PL/pgSQL raises, as in a trigger (SQLSTATE class P0)
+    /// Only these errors can make a dead letter of it:
+    ///
+    /// - an exception that PL/pgSQL raises, as in a trigger (SQLSTATE class P0, or a class of your own)
+    /// - a cardinality violation (class 21)
     /// - SeaORM's errors for a missing row, such as `RecordNotUpdated`, or for a failed conversion
     ///
-    /// It becomes a dead letter if it still fails after 30 seconds, and another event of its type has succeeded
-    /// meanwhile. Without such a success, the consumer assumes an outage. It then makes at most one dead letter a
-    /// minute, from the fifth minute on.
+    /// That happens if it still fails after 30 seconds, and another event of its type has succeeded meanwhile. Without
+    /// such a success, the consumer assumes an outage. It then makes at most one dead letter a minute, from the fifth
+    /// minute on.
     ///
-    /// [`Self::drain`] does not wait. It makes the dead letter after three attempts, and assumes an outage if five keys
-    /// of one event type fail in a row.
+    /// [`Self::drain`] isolates only class P0 and SeaORM's errors, and does not wait. It makes the dead letter after
+    /// three attempts, and assumes an outage if five keys of one event type fail in a row.
     ///
     /// The later events of a dead letter's key are held until it is applied or discarded. To apply them instead, set
     /// `options.dead_letter_aggregates_wait` to false after this call.

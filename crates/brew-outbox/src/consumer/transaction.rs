@@ -1,15 +1,31 @@
 //! The transaction in which every Rust consumer, including each of the shop's services, applies a batch of events.
 
+use std::sync::OnceLock;
+
 use inbox::Arrival;
 use messaging::{Offsets, Step};
 use sea_orm::ConnectionTrait;
 use telemetry::spans::statements_under;
 
-use super::{Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, batch::Decoded};
+use super::{
+    Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, batch::Decoded, isolation::LockTimeout,
+};
+
+#[derive(Clone, Copy)]
+pub(super) struct Attempt {
+    pub(super) lock_timeout: Option<LockTimeout>,
+    pub(super) after_conflict: bool,
+}
+
+pub(super) struct Committed<O> {
+    pub(super) accepted: Vec<Accepted>,
+    /// `None` if no event was new.
+    pub(super) output: Option<O>,
+    pub(super) working_types: Option<Vec<&'static str>>,
+}
 
 pub(super) enum Transacted<O> {
-    /// The outcome of each record, and the handler's output if any event was new.
-    Committed(Vec<Accepted>, Option<O>),
+    Committed(Committed<O>),
     /// The database has lost earlier commits, as in a restore, and holds these offsets. Nothing was committed.
     Behind(Offsets),
 }
@@ -22,7 +38,7 @@ impl Consumer {
         records: &[&Decoded<H::Event>],
         envelopes: &[Envelope],
         steps: &[Step],
-        after_conflict: bool,
+        Attempt { lock_timeout, after_conflict }: Attempt,
     ) -> Result<Transacted<H::Output>, Failure> {
         // 1. Begin, and store the batch's offsets.
         let tx = handler.begin(&self.db).await.map_err(Failure::of_own_statement)?;
@@ -40,8 +56,12 @@ impl Consumer {
         // 3. Make the business change, for the new events only.
         // 4. Append to the outbox, or store a provider call in payment-service. The handler takes both steps.
         let mut output = None;
+        let working_types = OnceLock::new();
         if let Some((first, _)) = events.first() {
-            let batch = Batch { events: &events, after_conflict };
+            if let Some(timeout) = lock_timeout {
+                tx.execute_unprepared(timeout.sql()).await.map_err(Failure::of_own_statement)?;
+            }
+            let batch = Batch { events: &events, after_conflict, working_types: &working_types };
             output = Some(statements_under(&first.trace, handler.apply(&tx, batch)).await?);
             if H::MAY_IGNORE_ERRORS {
                 // This fails in an aborted transaction, whose commit Postgres would silently turn into a rollback.
@@ -52,6 +72,6 @@ impl Consumer {
         // 5. Commit all of it, or nothing. A deferred trigger raises its error here.
         let convert = if events.is_empty() { Failure::of_own_statement } else { Failure::from };
         tx.commit().await.map_err(convert)?;
-        Ok(Transacted::Committed(accepted, output))
+        Ok(Transacted::Committed(Committed { accepted, output, working_types: working_types.into_inner() }))
     }
 }

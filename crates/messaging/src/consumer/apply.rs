@@ -18,7 +18,7 @@ use crate::{
 use super::{
     Consumption, Progress, Step, backoff,
     source::Source,
-    waiting::{Verdict, Waiting},
+    waiting::{Culprit, Verdict, Waiting},
 };
 
 /// Records that have failed this often in a row are split, because one of them may be the cause.
@@ -49,6 +49,8 @@ pub enum BatchError {
     Event {
         /// Successes of this type show that the handler works.
         event_type: String,
+        /// What the error points to.
+        culprit: Culprit,
         /// The handler's error.
         reason: String,
     },
@@ -197,8 +199,8 @@ where
                 (Err(BatchError::Apply(ApplyError::Data(reason))), [record]) => {
                     self.dead_letter(record, reason).await?
                 }
-                (Err(BatchError::Event { event_type, reason }), [record]) => {
-                    match self.waiting.record_failure(record, event_type, Instant::now()) {
+                (Err(BatchError::Event { event_type, culprit, reason }), [record]) => {
+                    match self.waiting.record_failure(record, event_type, culprit, Instant::now()) {
                         Verdict::DeadLetter => self.dead_letter(record, reason).await?,
                         Verdict::Wait { attempts } => {
                             log_wait(record, &reason, trace_id, attempts);

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use database::internal::is_event_error;
+use database::internal::lets_event_wait;
 use events::{Envelope, Event, Place};
 use inbox::{Accepted, Arrival};
 use messaging::{ApplyError, DeadLetter, DeadLetters, Delivery, Group, Offsets, RangeReader, Received};
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionTrait};
 
 use super::{
     Isolation, Rebuild,
@@ -219,6 +219,10 @@ impl<R: Rebuild> Check<'_, R> {
         records.retain(|record| !is_dead(record) && !deferred.has_key_of(record));
 
         if !matches!(self.try_apply(&tx, &records, committed).await?, Replayed::Applied) {
+            if self.isolation.is_some() {
+                // Otherwise, each event that needs a locked row would wait for the whole timeout again.
+                tx.execute_unprepared("set local lock_timeout = '10ms'").await?;
+            }
             for record in &records {
                 if !deferred.has_key_of(record) {
                     self.replay_alone(&tx, record, committed, deferred).await?;
@@ -309,9 +313,11 @@ impl<R: Rebuild> Check<'_, R> {
         events: &[(&Envelope, &Event)],
     ) -> Result<Replayed, Error> {
         if let Err(error) = self.rebuild.replay(savepoint, events).await {
-            let would_wait = self.isolation.and_then(|find| find(&error)).is_some_and(may_heal);
+            let would_wait = self.isolation.and_then(|find| find(&error)).is_some_and(lets_event_wait);
             return match error.into() {
-                ApplyError::Data(reason) | ApplyError::Unavailable(reason) if would_wait => {
+                ApplyError::Conflict(reason) | ApplyError::Data(reason) | ApplyError::Unavailable(reason)
+                    if would_wait =>
+                {
                     Ok(Replayed::Failing(reason))
                 }
                 ApplyError::Data(reason) => Ok(Replayed::Invalid(reason)),
@@ -328,7 +334,7 @@ impl<R: Rebuild> Check<'_, R> {
             .await
         {
             Ok(_) => Ok(Replayed::Applied),
-            Err(error) if may_heal(&error) => Ok(Replayed::Failing(error.to_string())),
+            Err(error) if lets_event_wait(&error) => Ok(Replayed::Failing(error.to_string())),
             Err(error) => Err(error.into()),
         }
     }
@@ -374,11 +380,6 @@ impl<R: Rebuild> Check<'_, R> {
 /// The consumer will still read any other record, and decide about it.
 fn is_consumed(record: &Received, committed: &Offsets) -> bool {
     record.offset < committed.get(&record.topic, record.partition)
-}
-
-/// Whether the shop's consumers let an event wait after `error`.
-fn may_heal(error: &DbErr) -> bool {
-    is_event_error(error) || database::failure(error) == database::Failure::Data
 }
 
 /// Replaces each offset that is beyond its partition's end with 0, because that topic was deleted and created again.

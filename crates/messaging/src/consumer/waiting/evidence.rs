@@ -11,6 +11,8 @@ use crate::verbatim::Verbatim;
 
 /// An outage still yields one dead letter in this time, because its events may all be bad.
 pub(super) const RELEASE_INTERVAL: Duration = Duration::from_mins(1);
+/// The time in which a batch that has met a lock is split into the events that need the lock.
+const SPLIT_TIME: Duration = Duration::from_secs(5);
 /// The limit for remembered keys, and for remembered event types. Forgetting them only delays a dead letter.
 const MAX_ENTRIES: usize = 10_000;
 
@@ -37,6 +39,9 @@ struct Facts {
     /// The keys that got a dead letter, and have had no commit since.
     bad_keys: HashSet<KeyHash>,
     stuck_keys: HashSet<KeyHash>,
+    /// The keys whose latest retry has met a lock.
+    locked_keys: HashSet<KeyHash>,
+    splits_until: Option<Instant>,
     next_release: Option<Instant>,
 }
 
@@ -58,6 +63,27 @@ impl Evidence {
     #[must_use]
     pub fn stuck_keys(&self) -> usize {
         self.facts().stuck_keys.len()
+    }
+
+    /// Records that a batch has waited in vain for a lock, for as long as it may.
+    pub fn record_lock_timeout(&self, now: Instant) {
+        self.facts().splits_until = Some(now + SPLIT_TIME);
+    }
+
+    /// Whether a lock is known to block some event. Waiting for it again would hold up the other events.
+    #[must_use]
+    pub fn has_blocking_lock(&self, now: Instant) -> bool {
+        let facts = self.facts();
+        !facts.locked_keys.is_empty() || facts.splits_until.is_some_and(|until| now < until)
+    }
+
+    pub(super) fn set_locked(&self, key: KeyHash, is_locked: bool) {
+        let locked_keys = &mut self.facts().locked_keys;
+        if is_locked {
+            locked_keys.insert(key);
+        } else {
+            locked_keys.remove(&key);
+        }
     }
 
     pub(super) fn has_succeeded(&self, event_type: &str, since: Instant) -> bool {
@@ -92,7 +118,8 @@ impl Evidence {
         self.facts().stuck_keys.insert(key);
     }
 
-    pub(super) fn forget_stuck(&self, key: KeyHash) {
+    pub(super) fn forget_failure(&self, key: KeyHash) {
+        self.set_locked(key, false);
         self.facts().stuck_keys.remove(&key);
     }
 

@@ -28,6 +28,19 @@ const MAX_RECORDS: usize = 10_000;
 const MAX_BYTES: usize = 32 * 1024 * 1024;
 /// Retries can run for this long before new records get their turn.
 pub(super) const RETRY_BURST: Duration = Duration::from_millis(100);
+/// An event's first retries go before the others, so that a brief conflict does not queue behind a lasting fault.
+const EARLY_RETRIES: u32 = 3;
+
+/// What an event's error points to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Culprit {
+    /// The event may be bad. No other culprit makes a dead letter.
+    Event,
+    /// Another transaction holds a lock.
+    Lock,
+    /// Anything else, such as a missing table or a revoked grant.
+    Database,
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -58,6 +71,12 @@ struct Lane {
     is_last_attempt: bool,
 }
 
+impl Lane {
+    fn has_failed_often(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.attempts > EARLY_RETRIES)
+    }
+}
+
 struct Entry {
     record: Verbatim,
     read_at: Instant,
@@ -65,6 +84,8 @@ struct Entry {
 
 struct Failure {
     event_type: String,
+    culprit: Culprit,
+    /// When the event first failed with this culprit.
     since: Instant,
     attempts: u32,
 }
@@ -112,7 +133,13 @@ impl Waiting {
     }
 
     /// Judges a record that has failed alone. A dead letter must then be reported to [`Self::record_dead_letter`].
-    pub(super) fn record_failure(&mut self, record: &Verbatim, event_type: String, now: Instant) -> Verdict {
+    pub(super) fn record_failure(
+        &mut self,
+        record: &Verbatim,
+        event_type: String,
+        culprit: Culprit,
+        now: Instant,
+    ) -> Verdict {
         if record.first_place() != record.place() {
             return Verdict::DeadLetter;
         }
@@ -120,17 +147,25 @@ impl Waiting {
 
         let key = key_of(record);
         let Some(lane) = self.lanes.get_mut(&key) else { return Verdict::DeadLetter };
-        let failure = lane.failure.get_or_insert(Failure { event_type, since: now, attempts: 0 });
+        let failure = lane.failure.get_or_insert(Failure { event_type, culprit, since: now, attempts: 0 });
+        if failure.culprit != culprit {
+            failure.culprit = culprit;
+            failure.since = now;
+        }
+        // With a brief lock timeout, any event can fail once beside another member's batch.
+        self.evidence.set_locked(key, culprit == Culprit::Lock && failure.attempts > 0);
+
         let delay = MIN_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(failure.attempts));
         failure.attempts += 1;
         lane.due_at = now + delay.min(MAX_RETRY_DELAY);
 
         let Failure { since, attempts, .. } = *failure;
         let failed_for = lane.attempt_began.saturating_duration_since(since);
-        if lane.is_last_attempt {
+        let may_be_bad = culprit == Culprit::Event;
+        if may_be_bad && lane.is_last_attempt {
             return Verdict::DeadLetter;
         }
-        if failed_for >= MAX_WAIT && self.is_oldest(since) && self.evidence.take_release(now) {
+        if may_be_bad && failed_for >= MAX_WAIT && self.is_oldest(since) && self.evidence.take_release(now) {
             return Verdict::DeadLetter;
         }
         if failed_for >= MIN_WAIT {
@@ -161,15 +196,18 @@ impl Waiting {
             return None;
         }
         let due = self.lanes.iter_mut().filter(|(_, lane)| lane.due_at <= now);
-        let (key, lane) = due.min_by_key(|(_, lane)| lane.due_at)?;
+        let (key, lane) = due.min_by_key(|(_, lane)| (lane.has_failed_often(), lane.due_at))?;
 
         // A bad key's time counts from the read. If each of its events got 30 seconds of its own, a busy key would fill
         // the memory, and so stop all others.
         let is_bad_key = self.evidence.is_bad(*key);
         let is_still_bad = is_bad_key && now >= lane.entries[0].read_at + MIN_WAIT;
-        let fails_alone = lane.failure.as_ref().is_some_and(|Failure { event_type, since, .. }| {
-            now >= *since + MIN_WAIT && self.evidence.has_succeeded(event_type, *since)
-        });
+        let fails_alone =
+            lane.failure.as_ref().is_some_and(|Failure { event_type, culprit, since, .. }| {
+                *culprit == Culprit::Event
+                    && now >= *since + MIN_WAIT
+                    && self.evidence.has_succeeded(event_type, *since)
+            });
         lane.is_last_attempt = is_still_bad || fails_alone;
         lane.attempt_began = now;
 
@@ -230,7 +268,8 @@ impl Waiting {
     }
 
     fn is_oldest(&self, since: Instant) -> bool {
-        self.lanes.values().filter_map(|lane| lane.failure.as_ref()).all(|other| since <= other.since)
+        let mut failures = self.lanes.values().filter_map(|lane| lane.failure.as_ref());
+        failures.all(|other| other.culprit != Culprit::Event || since <= other.since)
     }
 
     fn insert(&mut self, record: &Verbatim, now: Instant) {
@@ -261,7 +300,7 @@ impl Waiting {
         self.bytes -= removed.record.bytes();
 
         if position == Some(0) {
-            self.evidence.forget_stuck(key);
+            self.evidence.forget_failure(key);
             lane.failure = None;
             lane.is_last_attempt = false;
             lane.due_at = removed.read_at;
@@ -274,6 +313,6 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.lanes.keys().for_each(|key| self.evidence.forget_stuck(*key));
+        self.lanes.keys().for_each(|key| self.evidence.forget_failure(*key));
     }
 }

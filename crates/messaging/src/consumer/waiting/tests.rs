@@ -30,6 +30,8 @@ struct Member {
     start: Instant,
     now: Instant,
     attempt_time: Duration,
+    /// The culprit of the failures of each key. The default is the event.
+    culprits: HashMap<&'static str, Culprit>,
     retry_time: Duration,
     log: Vec<Event>,
     position: usize,
@@ -51,6 +53,7 @@ impl Member {
             start,
             now: start,
             attempt_time: Duration::from_millis(1),
+            culprits: HashMap::new(),
             retry_time: Duration::ZERO,
             log: Vec::new(),
             position: 0,
@@ -133,6 +136,7 @@ impl Member {
         let Event { event_type, fails_until, .. } = self.log[record.offset as usize];
         let is_duplicate = self.applied.contains(&record.offset);
         let fails = !is_duplicate && self.elapsed() < fails_until;
+        let culprit = *self.culprits.get(str::from_utf8(&record.key).unwrap()).unwrap_or(&Culprit::Event);
         let began = self.now;
         self.now += self.attempt_time;
 
@@ -142,7 +146,8 @@ impl Member {
                 self.evidence.record_successes([event_type].into_iter(), began);
             }
             self.waiting.record_commit([record].into_iter());
-        } else if self.waiting.record_failure(record, event_type.to_owned(), self.now) == Verdict::DeadLetter
+        } else if self.waiting.record_failure(record, event_type.to_owned(), culprit, self.now)
+            == Verdict::DeadLetter
         {
             self.settle(record);
             self.dead_letters.push(DeadLetter { offset: record.offset, at: self.elapsed() });
@@ -274,8 +279,36 @@ fn success_during_an_attempt_does_not_make_it_the_last() {
     let retry = member.waiting.begin_retry(BATCH, now).unwrap();
     member.evidence.record_successes(["created"].into_iter(), now);
 
-    let verdict = member.waiting.record_failure(&retry[0], "created".to_owned(), now);
+    let verdict = member.waiting.record_failure(&retry[0], "created".to_owned(), Culprit::Event, now);
     assert!(matches!(verdict, Verdict::Wait { .. }));
+}
+
+#[test]
+fn lock_makes_no_dead_letter_and_does_not_count_towards_one() {
+    let mut member = Member::new();
+    member.culprits.insert("a", Culprit::Lock);
+    member.send("a", "created", Duration::MAX);
+    member.run_beside("created", 600);
+    assert!(member.evidence.has_blocking_lock(member.now));
+
+    member.culprits.clear();
+    member.run_beside("created", 25);
+    assert!(member.dead_letters.is_empty() && !member.evidence.has_blocking_lock(member.now));
+
+    member.run_beside("created", 20);
+    assert_eq!(member.dead_letters.len(), 1);
+}
+
+#[test]
+fn five_minute_rule_ignores_an_older_event_that_waits_for_the_database() {
+    let mut member = Member::new();
+    member.culprits.insert("a", Culprit::Database);
+    member.send("a", "created", Duration::MAX);
+    member.run_for(SECOND);
+    let bad = member.send("b", "created", Duration::MAX);
+
+    member.run_for(3 * MAX_WAIT);
+    assert_eq!(Vec::from_iter(member.dead_letters.iter().map(|letter| letter.offset)), [bad]);
 }
 
 #[test]
