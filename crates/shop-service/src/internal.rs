@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use brew_outbox::consumer::Batch;
+use events::Event;
 use sea_orm::{DbBackend, Statement};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -9,7 +11,25 @@ use serde_json::Value;
 pub use crate::{
     compat::apply_new,
     errors::{apply_error, database_status, failure},
+    sweep::Sweep,
 };
+
+/// What a service has done with a batch of events.
+pub struct Work {
+    /// The number of new rows that another task must process.
+    pub stored_rows: usize,
+    /// The event types whose usual work has succeeded. A success that skips this work, such as the rejection of a
+    /// sold-out order, must not turn the type's failing events into dead letters.
+    pub working_types: Vec<&'static str>,
+}
+
+impl Work {
+    /// Returns the result of [`Apply::apply`](crate::Apply::apply).
+    pub fn report(self, batch: &Batch<'_, Event>) -> usize {
+        batch.set_working_types(self.working_types);
+        self.stored_rows
+    }
+}
 
 /// Builds a statement that no entity query expresses as briefly, such as one that writes a whole batch.
 pub fn statement(sql: &str, values: impl IntoIterator<Item = sea_orm::Value>) -> Statement {

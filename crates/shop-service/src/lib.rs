@@ -11,6 +11,7 @@ mod grpc;
 pub mod internal;
 mod program;
 mod service;
+mod sweep;
 
 use std::collections::BTreeMap;
 

@@ -29,9 +29,9 @@ impl Apply for Handler {
     }
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        let appended = app::apply(tx, &self.topic, batch.events, batch.after_conflict).await;
+        let work = app::apply(tx, &self.topic, batch.events, batch.after_conflict).await?;
         let conflict = || ApplyError::Conflict("the stock changed concurrently".to_owned());
-        Ok(appended?.ok_or_else(conflict)?)
+        Ok(work.ok_or_else(conflict)?.report(&batch))
     }
 
     fn committed(&self, appended_events: usize, outcomes: &[Outcome<'_>]) {

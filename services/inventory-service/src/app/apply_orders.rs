@@ -6,15 +6,16 @@ use brew_outbox::NewEvent;
 use events::{Envelope, Event, Sku};
 use runtime::seeded::{Bug, seeded};
 use sea_orm::DatabaseTransaction;
+use shop_service::internal::Work;
 
 use crate::{
     Error,
-    domain::{Decision, Reservation, decide},
+    domain::{Decision, Reservation, Reservations, Status, decide},
     store::{self, stock},
 };
 
-/// Applies events that the inbox has accepted as new. Returns the number of events appended to the outbox. Returns
-/// `None` if a concurrent change to the stock has altered which orders can be reserved.
+/// Applies events that the inbox has accepted as new. Returns `None` if a concurrent change to the stock has altered
+/// which orders can be reserved.
 ///
 /// To avoid deadlocks, every batch takes its locks in the same sequence: the inbox, the existing reservations and then
 /// the new ones by order id, and the stock by SKU. `lock_first` is the exception. It locks the stock before reading it,
@@ -24,7 +25,7 @@ pub(crate) async fn apply(
     topic: &str,
     events: &[(&Envelope, &Event)],
     lock_first: bool,
-) -> Result<Option<usize>, Error> {
+) -> Result<Option<Work>, Error> {
     // 3. Change the reservations and the stock.
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::reservations::lock(tx, orders).await?;
@@ -51,7 +52,29 @@ pub(crate) async fn apply(
     }
 
     // 4. Append the answers to the outbox.
-    Ok(Some(brew_outbox::append_already_locked(tx, answers).await?.len()))
+    let stored_rows = brew_outbox::append_already_locked(tx, answers).await?.len();
+    let working_types = working_types(events, &before, &reservations, levels != rechecked.levels);
+    Ok(Some(Work { stored_rows, working_types }))
+}
+
+/// The usual work of a new order or a cancellation is a change of the stock. Within one batch, the two can cancel out.
+fn working_types(
+    events: &[(&Envelope, &Event)],
+    before: &Reservations,
+    after: &Reservations,
+    has_changed_stock: bool,
+) -> Vec<&'static str> {
+    let holds_stock = |reservations: &Reservations, event: &Event| {
+        let status = reservations.get(&event.order_id()).map(|reservation| reservation.status);
+        matches!(status, Some(Status::Reserved | Status::Committed))
+    };
+    let has_worked = |event: &&Event| match event {
+        Event::OrderCreated(_) | Event::OrderCancelled(_) => {
+            has_changed_stock && holds_stock(before, event) != holds_stock(after, event)
+        }
+        _ => true,
+    };
+    events.iter().map(|(_, event)| *event).filter(has_worked).map(Event::event_type).collect()
 }
 
 /// Builds an outbox row for each stock event in `answers`. Each row continues the trace of the order event that caused

@@ -79,9 +79,7 @@ pub(crate) async fn save(
             Ok(_) => {}
             // Catching the unique violation is cheaper than ON CONFLICT DO NOTHING, which looks up each row before
             // inserting it.
-            Err(error) if matches!(error.sql_err(), Some(SqlErr::UniqueConstraintViolation(_))) => {
-                return Ok(false);
-            }
+            Err(error) if is_existing_order(&error) => return Ok(false),
             Err(error) => return Err(error),
         }
     }
@@ -101,6 +99,11 @@ pub(crate) async fn save(
             .await?;
     }
     Ok(true)
+}
+
+/// The violation of a unique constraint that somebody has added would not end with a retry.
+fn is_existing_order(error: &DbErr) -> bool {
+    matches!(error.sql_err(), Some(SqlErr::UniqueConstraintViolation(message)) if message.contains("reservations_pkey"))
 }
 
 fn columns(reservations: &[&Reservation]) -> [Value; 3] {
