@@ -17,7 +17,7 @@ impl Apply for Handler {
     const NAME: &str = "payment-service";
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        Ok(app::apply(tx, batch.events).await?)
+        Ok(app::apply(tx, batch.events).await?.report(&batch))
     }
 
     fn committed(&self, stored_calls: usize, _outcomes: &[Outcome<'_>]) {

@@ -82,30 +82,26 @@ impl Gateway {
     /// execution. The key is not enough in two cases: this service's database was restored (`ask_provider` is set), or
     /// the provider may have expired the key. In both cases, this method first queries the provider to see whether the
     /// operation has already run.
-    pub(crate) async fn execute(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
+    pub(crate) async fn execute(&self, Leased { call, ask_provider, is_cancelled }: &Leased) -> Answer {
+        let is_unwanted = *is_cancelled && call.operation == Operation::Authorize && call.attempts == 1;
         let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
         if !ask_provider && !key_may_have_expired {
-            return self.post(call).await;
+            return self.post(call, *is_cancelled).await;
         }
         let known = match self.look_up(call).await {
             Ok(Some(known)) => known,
-            Ok(None) if *unwanted => return Answer::NotNeeded,
-            Ok(None) => return self.post(call).await,
+            Ok(None) if is_unwanted => return Answer::NotNeeded,
+            Ok(None) => return self.post(call, *is_cancelled).await,
             Err(why) => return Answer::Unclear(why),
         };
-        let done = Answer::Settled(Outcome::Done(known.authorization_id));
-        match (call.operation, known.status.as_str()) {
-            (Operation::Authorize, _) | (Operation::Capture, "refunded") => done,
-            (operation, status) if status == status_after(operation) => done,
-            (Operation::Capture, "voided") => {
-                Answer::Settled(Outcome::Refused("authorization_voided".to_owned()))
-            }
-            _ if call.authorization_id().is_some() => self.post(call).await,
-            _ => self.post(&call.with_authorization(known.authorization_id)).await,
+        match outcome_in(&known.status, call.operation, *is_cancelled, known.authorization_id) {
+            Some(outcome) => Answer::Settled(outcome),
+            None if call.authorization_id().is_some() => self.post(call, *is_cancelled).await,
+            None => self.post(&call.with_authorization(known.authorization_id), *is_cancelled).await,
         }
     }
 
-    async fn post(&self, call: &Call) -> Answer {
+    async fn post(&self, call: &Call, is_cancelled: bool) -> Answer {
         // Only tests switch this bug on.
         if seeded(Bug::BelievesCapture) && call.operation == Operation::Capture {
             return Answer::Settled(Outcome::Done(Uuid::nil()));
@@ -124,7 +120,7 @@ impl Gateway {
         };
         let status = answer.status();
         match answer.json::<Body>().await {
-            Ok(body) => classify(call, status, body),
+            Ok(body) => classify(call, is_cancelled, status, body),
             Err(error) => Answer::Unclear(error.without_url().to_string()),
         }
     }
@@ -167,17 +163,23 @@ impl Gateway {
     }
 }
 
-/// Returns the status that the provider reports after `operation` has succeeded.
-fn status_after(operation: Operation) -> &'static str {
-    match operation {
-        Operation::Authorize => "authorized",
-        Operation::Capture => "captured",
-        Operation::Void => "voided",
-        Operation::Refund => "refunded",
+/// Returns the outcome of `operation`, if the provider's `status` of the authorization `id` decides it. This one table
+/// judges both a lookup and a refused call. Without an outcome, the call is sent, or set aside if it was refused.
+fn outcome_in(status: &str, operation: Operation, is_cancelled: bool, id: Uuid) -> Option<Outcome> {
+    match (operation, status) {
+        // The next call finds out what has become of the hold since.
+        (Operation::Authorize, _) => Some(Outcome::Done(id)),
+        (Operation::Capture, "captured") => Some(Outcome::Done(id)),
+        // An order that is not cancelled would be served for nothing.
+        (Operation::Capture, "refunded") if is_cancelled => Some(Outcome::Done(id)),
+        (Operation::Capture, "voided") => Some(Outcome::Refused("authorization_voided".to_owned())),
+        // The customer has their money, whichever way it went back.
+        (Operation::Void | Operation::Refund, "voided" | "refunded") => Some(Outcome::Done(id)),
+        (Operation::Capture | Operation::Void | Operation::Refund, _) => None,
     }
 }
 
-fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
+fn classify(call: &Call, is_cancelled: bool, status: StatusCode, body: Body) -> Answer {
     let error = body.error.unwrap_or_default();
     match (status.as_u16(), body.authorization_id) {
         (200 | 201, Some(id)) => Answer::Settled(Outcome::Done(id)),
@@ -187,15 +189,14 @@ fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
             Operation::Authorize | Operation::Capture => Answer::Settled(Outcome::Refused(error)),
             Operation::Void | Operation::Refund => Answer::Unexpected(format!("{status}: {error}")),
         },
-        // The authorization already has the status that this call would give it. An earlier attempt succeeded, and the
-        // provider has since expired that attempt's idempotency key.
-        (409, _) if body.status.as_deref() == Some(status_after(call.operation)) => {
-            match call.authorization_id() {
-                Some(id) => Answer::Settled(Outcome::Done(id)),
-                None => Answer::Unexpected(format!("{status}: {error}")),
-            }
-        }
         (409, _) if error == "in_flight" => Answer::Unclear(error),
+        // The provider has changed the authorization by itself, or has expired the key of an attempt that succeeded.
+        (409, _) if let Some(found) = body.status => {
+            let outcome =
+                call.authorization_id().and_then(|id| outcome_in(&found, call.operation, is_cancelled, id));
+            let unexpected = || Answer::Unexpected(format!("{status}: {error}, the payment is {found}"));
+            outcome.map_or_else(unexpected, Answer::Settled)
+        }
         (403, _) => Answer::Denied(format!("{status}: {error}")),
         // Retry the call, because these HTTP statuses do not show whether the operation ran. For example, they can come
         // from a proxy or result from wrong credentials.
@@ -212,19 +213,50 @@ mod tests {
 
     use super::*;
 
-    fn answer(operation: Operation, status: u16, error: Option<&str>) -> Answer {
-        let call = Call {
+    fn call(operation: Operation) -> Call {
+        Call {
             id: 1,
             order_id: OrderId(1),
             operation,
             idempotency_key: "a key".to_owned(),
-            request: json!({}),
+            request: json!({"authorization_id": Uuid::nil()}),
             trace: std::collections::BTreeMap::new(),
             attempts: 1,
             age: Duration::ZERO,
-        };
+        }
+    }
+
+    fn answer(operation: Operation, status: u16, error: Option<&str>) -> Answer {
         let body = Body { authorization_id: None, status: None, error: error.map(str::to_owned) };
-        classify(&call, StatusCode::from_u16(status).unwrap(), body)
+        classify(&call(operation), false, StatusCode::from_u16(status).unwrap(), body)
+    }
+
+    #[test]
+    fn wrong_state_needs_an_operator_only_if_the_money_is_not_where_it_belongs() {
+        let judge = |operation, is_cancelled, found: &str| {
+            let error = Some("wrong_state".to_owned());
+            let body = Body { authorization_id: None, status: Some(found.to_owned()), error };
+            match classify(&call(operation), is_cancelled, StatusCode::CONFLICT, body) {
+                Answer::Settled(Outcome::Done(_)) => "done",
+                Answer::Settled(Outcome::Refused(_)) => "refused",
+                Answer::Unexpected(_) => "operator",
+                other => panic!("{other:?}"),
+            }
+        };
+        let statuses = ["authorized", "captured", "voided", "refunded", "disputed"];
+
+        for (operation, is_cancelled, expected) in [
+            (Operation::Capture, true, ["operator", "done", "refused", "done", "operator"]),
+            (Operation::Capture, false, ["operator", "done", "refused", "operator", "operator"]),
+            (Operation::Void, false, ["operator", "operator", "done", "done", "operator"]),
+            (Operation::Refund, false, ["operator", "operator", "done", "done", "operator"]),
+        ] {
+            assert_eq!(
+                statuses.map(|found| judge(operation, is_cancelled, found)),
+                expected,
+                "{operation:?}"
+            );
+        }
     }
 
     #[test]

@@ -10,11 +10,12 @@ use std::{
 };
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use database::{Failure, internal::is_event_error, with_timeout};
+use database::{Failure, internal::lets_event_wait, with_timeout};
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
 use recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
+use shop_service::internal::Sweep;
 use telemetry::{catalogue, metrics, spans};
 use tokio::{
     task::{JoinError, JoinSet},
@@ -25,7 +26,7 @@ use tracing::Instrument;
 
 use crate::{
     Error,
-    app::{give_up_call, postpone_call, settle_calls, withdraw_call},
+    app::{give_up_call, postpone_call, settle_calls, take_calls, withdraw_call},
     circuit::Circuit,
     domain::Outcome,
     gateway::{Answer, Gateway},
@@ -64,7 +65,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Returns true if provider calls are overdue for sending and the circuit breaker is closed. A closed breaker means
+    /// Returns true if provider calls are backlogged and the circuit breaker is closed. A closed breaker means
     /// that the provider is responding, so this service is causing the delay. While this returns true, order-service
     /// assumes that events are not flowing, and suspends order timeouts.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
@@ -76,6 +77,7 @@ impl Worker {
     pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), JoinError> {
         let (mut in_flight, mut new_calls) = (InFlight::new(), self.new_calls.subscribe());
         let mut stores = JoinSet::new();
+        let mut sweep = Sweep::default();
         let (mut next_poll, mut more_due) = (Instant::now(), false);
         while !shutdown.is_cancelled() {
             tokio::select! {
@@ -94,7 +96,7 @@ impl Worker {
                 () = shutdown.cancelled() => break,
             }
             new_calls.mark_unchanged();
-            (next_poll, more_due) = match self.start_due_calls(&mut in_flight).await {
+            (next_poll, more_due) = match self.start_due_calls(&mut in_flight, &mut sweep).await {
                 Ok(more_due) => {
                     (Instant::now() + Duration::from_millis(self.settings.poll_ms.get()), more_due)
                 }
@@ -118,10 +120,14 @@ impl Worker {
 
     /// Leases and starts the provider calls that are due, up to the number that the circuit breaker allows. Returns
     /// true if more calls may be due.
-    async fn start_due_calls(&self, in_flight: &mut InFlight) -> Result<bool, sea_orm::DbErr> {
+    async fn start_due_calls(
+        &self,
+        in_flight: &mut InFlight,
+        sweep: &mut Sweep,
+    ) -> Result<bool, sea_orm::DbErr> {
         let Some((pick, limit)) = self.circuit().admit(in_flight.len()) else { return Ok(true) };
         let lease = Duration::from_millis(self.settings.timeout_ms) + LEASE_MARGIN;
-        let due = with_timeout(calls::lease_due(Fence::Required, &self.db, pick, lease, limit)).await?;
+        let due = with_timeout(take_calls(&self.db, sweep, pick, lease, limit)).await?;
         let more_due = due.len() == limit;
         self.circuit().is_limiting = more_due;
         for leased in due {
@@ -178,8 +184,7 @@ impl Worker {
                 "failed to store the provider's response; the call will be retried"
             );
             if let Error::Database(error) = &error
-                && database::failure(error) == Failure::Unavailable
-                && !is_event_error(error)
+                && !lets_event_wait(error)
             {
                 break;
             }
@@ -191,7 +196,9 @@ impl Worker {
             Answer::Settled(outcome) => match self.settle(&[(call, outcome)]).await {
                 Err(Error::Impossible(why)) => self.give_up(call, &why.to_string()).await,
                 Err(Error::Database(error)) if database::failure(&error) == Failure::Conflict => {
-                    self.postpone(call, "the payment is locked").await
+                    tracing::warn!(%error, order = %call.order_id, "the payment is locked; retrying the call");
+                    Ok(calls::postpone(&self.db, &call.idempotency_key, self.delay(call.attempts), None)
+                        .await?)
                 }
                 settled => settled,
             },

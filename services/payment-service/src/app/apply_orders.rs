@@ -4,21 +4,24 @@ use std::collections::btree_map::Entry;
 
 use events::{Envelope, Event};
 use sea_orm::DatabaseTransaction;
+use shop_service::internal::Work;
 
 use crate::{
     Error,
-    domain::Payment,
+    domain::{Operation, Payment},
     store::{self, calls::NewCall, payments::Payments},
 };
 
-/// Applies events that the inbox has accepted as new. Returns the number of provider calls that it has stored.
+/// Applies events that the inbox has accepted as new. Their usual work is to store a provider call.
 ///
 /// Two batches cannot deadlock, because each locks its rows in the inbox first, and then the payments by order id.
-pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<usize, Error> {
+pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<Work, Error> {
     // 3. Change the payments.
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::payments::lock(tx, orders).await?;
-    let (mut after, mut calls) = (before.clone(), Vec::new());
+    let mut after = before.clone();
+    let mut calls = Vec::new();
+    let mut working_types = Vec::new();
     for (envelope, event) in events {
         let (next, payment) = match after.entry(event.order_id()) {
             Entry::Occupied(mut known) => (known.get_mut().apply(event)?, known.into_mut()),
@@ -30,13 +33,19 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
         if let Some(operation) = next.call {
             calls.push(NewCall::new(payment, operation, Some(envelope.event_id.0), &envelope.trace));
         }
+        // Few cancellations need a refund, so its success would only condemn the failing voids.
+        if next.call.is_some_and(|call| call != Operation::Refund)
+            || matches!(event, Event::OrderCompleted(_))
+        {
+            working_types.push(event.event_type());
+        }
     }
     store::payments::save(tx, &before, &after).await?;
 
     // 4. Store the calls to the provider. `worker.rs` makes them later, and appends their results to the outbox.
     store::calls::insert(tx, &calls).await?;
     withdraw_cancelled(tx, after).await?;
-    Ok(calls.len())
+    Ok(Work { stored_rows: calls.len(), working_types })
 }
 
 /// Deletes each cancelled order's authorization call, if the call has never been attempted. This matters after a

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use recovery::restore::Fence;
-use sea_orm::DatabaseConnection;
+use sea_orm::{ConnectionTrait, DatabaseConnection};
 
 use crate::{
     Error,
@@ -48,6 +48,8 @@ pub(crate) async fn settle_calls(
     answers: &[(&Call, &Outcome)],
 ) -> Result<Settled, Error> {
     let tx = fence.begin(db).await?;
+    // The other responses wait meanwhile.
+    tx.execute_unprepared("set local lock_timeout = '500ms'").await?;
     let before = store::payments::lock(&tx, answers.iter().map(|(call, _)| call.order_id).collect()).await?;
     let keys = answers.iter().map(|(call, _)| call.idempotency_key.clone()).collect();
     let mut pending = store::calls::finish(&tx, keys).await?;
@@ -83,7 +85,7 @@ pub async fn postpone_call(
     delay: Duration,
     why: &str,
 ) -> Result<(), Error> {
-    Ok(store::calls::postpone(db, &call.idempotency_key, delay, why).await?)
+    Ok(store::calls::postpone(db, &call.idempotency_key, delay, Some(why)).await?)
 }
 
 /// Marks `call` as stuck, for an operator to resolve. Use this when the provider's response was unexpected and a retry

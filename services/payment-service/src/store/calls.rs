@@ -50,6 +50,13 @@ pub enum Pick {
     Newest,
 }
 
+/// The orders whose calls may be leased.
+#[derive(Clone, Copy)]
+pub(crate) enum Orders<'a> {
+    Only(&'a [OrderId]),
+    Except(&'a [OrderId]),
+}
+
 /// Only this many retries of a call go first, so that calls which always fail cannot starve the others.
 const EARLY_RETRIES: i32 = 3;
 
@@ -118,8 +125,8 @@ pub(crate) struct Leased {
     /// True if the provider may have executed the call before a database restore. The payment must then be looked up at
     /// the provider before the call is sent.
     pub(crate) ask_provider: bool,
-    /// True if this is the first attempt at an authorization call, and the order is already cancelled.
-    pub(crate) unwanted: bool,
+    /// True if the order was cancelled while this call was pending.
+    pub(crate) is_cancelled: bool,
 }
 
 /// A new provider call, in the form that [`insert`] stores.
@@ -186,14 +193,17 @@ pub(crate) async fn lease_due(
     pick: Pick,
     lease: Duration,
     limit: usize,
+    orders: Orders<'_>,
 ) -> Result<Vec<Leased>, DbErr> {
+    let (Orders::Only(listed) | Orders::Except(listed)) = orders;
     let lease = i64::try_from(lease.as_millis()).unwrap_or(i64::MAX);
     let order = match pick {
         Pick::LongestDue => "due_at",
         Pick::Newest => "first_tried_at desc nulls first",
     };
     let early_attempts = if pick == Pick::LongestDue { EARLY_RETRIES } else { 0 };
-    let is_due = "state = 'pending' and due_at <= now() and (select coalesce(restore_check_passed(), $2))";
+    let is_due = "state = 'pending' and due_at <= now() and (order_id = any ($4::text[])) = $5
+                  and (select coalesce(restore_check_passed(), $2))";
     let sql = format!(
         "
 with retries as (
@@ -211,10 +221,33 @@ update gateway_calls c
  where p.order_id = c.order_id and c.id = any (array(table retries union all table others))
 returning c.id, c.order_id, operation, idempotency_key, request, trace::text, attempts, p.ask_provider,
           (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint as age_ms,
-          attempts = 1 and operation = 'authorize' and p.cancel_requested as unwanted"
+          p.cancel_requested"
     );
-    let values = [lease.into(), (fence == Fence::Optional).into(), (limit as i64).into()];
+    let values = [
+        lease.into(),
+        (fence == Fence::Optional).into(),
+        (limit as i64).into(),
+        texts(listed),
+        matches!(orders, Orders::Only(_)).into(),
+    ];
     db.query_all_raw(statement(&sql, values)).await?.iter().map(leased).collect()
+}
+
+/// Returns the orders of the `limit` calls that have been due the longest, apart from `skipped`.
+pub(crate) async fn due_orders(
+    db: &DatabaseConnection,
+    skipped: &[OrderId],
+    limit: usize,
+) -> Result<Vec<OrderId>, DbErr> {
+    let sql = "
+        select order_id from gateway_calls
+         where state = 'pending' and due_at <= now() and order_id <> all ($1::text[]) order by due_at limit $2";
+    let rows = db.query_all_raw(statement(sql, [texts(skipped), (limit as i64).into()])).await?;
+    rows.iter().map(|row| parse_id(&row.try_get::<String>("", "order_id")?)).collect()
+}
+
+fn texts(orders: &[OrderId]) -> Value {
+    Vec::from_iter(orders.iter().map(ToString::to_string)).into()
 }
 
 fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
@@ -235,7 +268,7 @@ fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
     Ok(Leased {
         call,
         ask_provider: row.try_get("", "ask_provider")?,
-        unwanted: row.try_get("", "unwanted")?,
+        is_cancelled: row.try_get("", "cancel_requested")?,
     })
 }
 
@@ -251,15 +284,15 @@ pub(crate) async fn finish(tx: &DatabaseTransaction, keys: Vec<String>) -> Resul
     rows.iter().map(|row| row.try_get("", "idempotency_key")).collect()
 }
 
-/// Schedules the call's next attempt after `delay`.
+/// Schedules the call's next attempt after `delay`. `why` is the provider's failure, if it has failed.
 pub(crate) async fn postpone(
     db: &DatabaseConnection,
     key: &str,
     delay: Duration,
-    why: &str,
+    why: Option<&str>,
 ) -> Result<(), DbErr> {
     let delay = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
-    let values: [Value; 3] = [key.into(), delay.into(), why.into()];
+    let values: [Value; 3] = [key.into(), delay.into(), why.map(str::to_owned).into()];
     db.execute_raw(statement(POSTPONE, values)).await.map(drop)
 }
 
@@ -275,11 +308,13 @@ pub(crate) async fn close_all(tx: &DatabaseTransaction, order_id: OrderId) -> Re
     tx.execute_raw(statement(sql, [order_id.to_string().into()])).await.map(drop)
 }
 
-/// Returns whether any provider call has been due for more than five seconds without being leased.
+/// Returns whether this service delays a provider call: the call has been due for five seconds without being leased, or
+/// its response could not be stored. An attempt that fails at the provider leaves a `last_error`.
 pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr> {
     let sql = "
         select 1 from gateway_calls
-         where state = 'pending' and due_at < now() - interval '5 seconds' order by due_at limit 1";
+         where state = 'pending' and (due_at < now() - interval '5 seconds' or attempts > 1 and last_error is null)
+         order by due_at limit 1";
     Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
 }
 
