@@ -208,10 +208,11 @@ async fn running_order_service_recovers_from_a_backup_made_by_the_first_release(
     shop.customers.load(5, SECOND).await;
     let backup = back_up(&shop, ORDERS).await;
     let downgrade = concat!(
+        include_str!("../../../services/order-service/migrations/0006_track_progress.down.sql"),
         include_str!("../../../services/order-service/migrations/0005_create_pipeline_probe.down.sql"),
         include_str!("../../../services/order-service/migrations/0004_never_reuse_numbers.down.sql"),
         include_str!("../../../crates/recovery/migrations/0001_create_restore_check.down.sql"),
-        "delete from seaql_migrations where version ~ '^(recovery|order_service_000[45])';
+        "delete from seaql_migrations where version ~ '^(recovery|order_service_000[456])';
          update orders set created_at = now() - interval '1 day', answer_due_at = now() - interval '1 day'"
     );
     shop.execute(&backup, downgrade).await;

@@ -90,7 +90,15 @@ SHARED_TABLES = {
     "restore_findings": (DML, NONE),
 }
 BUSINESS_TABLES = {
-    ORDERS: ("menu", "orders", "order_lines", "order_history", "order_numbering", "pipeline_probe"),
+    ORDERS: (
+        "menu",
+        "orders",
+        "order_lines",
+        "order_history",
+        "order_numbering",
+        "pipeline_probe",
+        "deadline_extensions",
+    ),
     INVENTORY: ("stock", "stock_corrections", "restocks", "reservations", "reservation_lines"),
     PAYMENTS: ("payments", "gateway_calls"),
 }

@@ -21,7 +21,7 @@ impl Apply for Handler {
     const READY_WITHOUT_KAFKA: bool = true;
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        Ok(app::apply(tx, &self.topic, batch.events).await?)
+        Ok(app::apply(tx, &self.topic, batch.events).await?.report(&batch))
     }
 
     fn committed(&self, appended_events: usize, _outcomes: &[Outcome<'_>]) {

@@ -18,9 +18,10 @@ use recovery::{
     restore::{Fence, Monitor},
 };
 use sea_orm::DatabaseConnection;
+use shop_service::internal::Sweep;
 use tokio_util::sync::CancellationToken;
 
-use crate::{app::expire_unless_stalled, store::pipeline::record_flowing};
+use crate::app::{end_stall, expire_unless_stalled};
 
 pub(crate) const PEERS: [&str; 2] = ["inventory-service", "payment-service"];
 const PROBE_RETRY: Duration = Duration::from_secs(1);
@@ -56,10 +57,11 @@ impl Sweeper {
     /// a success, because each check takes about a second. That time is spent waiting for the other services, which
     /// report once a second which events they have processed.
     async fn probe_pipeline(&self, mut probe: Probe) {
+        let mut sweep = Sweep::default();
         loop {
             let round = async {
                 probe.round_trip().await?;
-                Ok::<_, recovery::Error>(with_timeout(record_flowing(&self.db, self.max_wait)).await?)
+                Ok::<_, recovery::Error>(with_timeout(end_stall(&self.db, &mut sweep, self.max_wait)).await?)
             };
             if let Err(error) = round.await {
                 tracing::warn!(
@@ -72,8 +74,10 @@ impl Sweeper {
     }
 
     async fn cancel_overdue(&self) {
+        let mut sweep = Sweep::default();
         loop {
-            let expire = expire_unless_stalled(Fence::Required, &self.db, &self.topic, self.max_wait);
+            let expire =
+                expire_unless_stalled(Fence::Required, &self.db, &mut sweep, &self.topic, self.max_wait);
             match with_timeout(expire).await {
                 Ok(0) => {}
                 Ok(count) => {

@@ -3,6 +3,8 @@
 //! The backlog may be as large as the number of orders that finished within the last `max_backlog`. By Little's law, an
 //! order that is accepted at this limit takes about `max_backlog` to finish. During an outage, refusing orders would
 //! not help, so only `max_open` applies.
+//!
+//! **Progress** is an order's second answer, even after its cancellation, because only that needs every service.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -12,7 +14,7 @@ use crate::store::open_orders::Census;
 
 /// The lowest limit of the backlog. It lets an idle shop accept a burst, although its throughput is zero.
 pub(super) const MIN_BACKLOG: i64 = 1000;
-/// A reported outage counts only after this time without a confirmation, because overload also delays heartbeats.
+/// A reported outage counts only after this time without progress, because overload also delays heartbeats.
 const ASK_AFTER: Duration = Duration::from_secs(2);
 /// This time without any progress is an outage, although nothing reports one. Overload can imitate a shorter silence.
 const SILENT_OUTAGE_AFTER: Duration = Duration::from_mins(1);
@@ -41,7 +43,6 @@ pub(super) struct History {
     /// The replica's number of orders at the last census.
     placed: i64,
     placed_at: Instant,
-    confirmed_at: Instant,
     progressed_at: Instant,
     finished: VecDeque<Finished>,
 }
@@ -54,7 +55,6 @@ impl History {
             counted_at: None,
             placed: 0,
             placed_at: now,
-            confirmed_at: now,
             progressed_at: now,
             finished: VecDeque::new(),
         }
@@ -77,12 +77,7 @@ impl History {
         self.finished.retain(|one| now - one.at < self.limits.max_backlog);
 
         // An idle shop is not stalled.
-        let has_confirmed =
-            census.confirmed_checksum != self.last.confirmed_checksum || self.last.backlog == 0;
-        if has_confirmed {
-            self.confirmed_at = now;
-        }
-        if has_confirmed || finished > 0 {
+        if census.answered_at_ms != self.last.answered_at_ms || self.last.backlog == 0 {
             self.progressed_at = now;
         }
         if placed != self.placed {
@@ -96,7 +91,9 @@ impl History {
 
     /// Whether a reported outage would matter now.
     pub(super) fn may_have_outage(&self, now: Instant) -> bool {
-        !self.limits.max_backlog.is_zero() && self.has_large_backlog() && now - self.confirmed_at >= ASK_AFTER
+        !self.limits.max_backlog.is_zero()
+            && self.has_large_backlog()
+            && now - self.progressed_at >= ASK_AFTER
     }
 
     /// How many more orders the replica may place.
@@ -190,7 +187,7 @@ mod tests {
 
             let census = Census {
                 open: still_open + accepted,
-                confirmed_checksum: self.confirmations,
+                answered_at_ms: self.confirmations,
                 backlog: self.backlog.len() as i64,
                 still_open,
                 newest_id: 0,
@@ -243,6 +240,16 @@ mod tests {
 
         shop.run(2, 400, 0);
         assert_eq!(shop.run(60, 400, 0), 0);
+    }
+
+    #[test]
+    fn cancellations_do_not_hide_an_outage() {
+        let mut shop = Model::new();
+        for _second in 0..65 {
+            shop.run(1, 40, 0);
+            shop.backlog.pop_front();
+        }
+        assert_eq!(shop.run(10, 40, 0), 0);
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub(crate) use apply_answers::apply;
 pub use cancel_order::cancel_order;
 pub(crate) use cancel_order::cancel_order_as;
 pub use expire_orders::expire_orders;
-pub(crate) use expire_orders::expire_unless_stalled;
+pub(crate) use expire_orders::{end_stall, expire_unless_stalled};
 pub use get_order::get_order;
 pub use list_orders::{Page, list_orders};
 pub(crate) use place_order::place_orders;

@@ -174,6 +174,15 @@ impl Saga {
         Ok(steps)
     }
 
+    /// How many of the order's events both services have answered: none, `order.created`, or `order.confirmed` too.
+    pub(crate) fn rounds(&self) -> u8 {
+        match (self.stock, self.payment) {
+            (StockAnswer::None, _) | (_, PaymentAnswer::None) => 0,
+            (StockAnswer::Committed, PaymentAnswer::Captured | PaymentAnswer::CaptureFailed) => 2,
+            _ => 1,
+        }
+    }
+
     /// Recovers a transition that was lost in a database restore. `event` is the order event that this service
     /// published for the transition. Returns `None` if that transition is not possible from the order's current status.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Step> {

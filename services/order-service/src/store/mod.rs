@@ -9,6 +9,7 @@ pub(crate) mod restored;
 pub(crate) mod sagas;
 
 use database::{Migration, migration};
+use events::OrderId;
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -22,5 +23,10 @@ pub fn migrations() -> Vec<Migration> {
     all.push(migration!("order_service", "0004_never_reuse_numbers"));
     all.push(migration!("order_service", "0005_create_pipeline_probe"));
     all.extend(database::audit::migrations());
+    all.push(migration!("order_service", "0006_track_progress"));
     all
+}
+
+fn ids(orders: &[OrderId]) -> sea_orm::Value {
+    Vec::from_iter(orders.iter().map(|id| id.0)).into()
 }

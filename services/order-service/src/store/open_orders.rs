@@ -7,21 +7,20 @@ use shop_service::internal::statement;
 /// on the number of finished orders.
 const CENSUS: &str = "
     select count(*) as open,
-           coalesce(sum(hashint8(id)) filter (where status = 'confirmed'), 0) as confirmed_checksum,
+           (select (extract(epoch from max(answered_at)) * 1000)::bigint from pipeline_probe) as answered_at_ms,
            count(*) filter (where created_at > (select greatest(max(flowing_at), now() - interval '1 hour')
                                                   from pipeline_probe) - interval '1 minute') as backlog,
            count(*) filter (where id <= $1) as still_open,
            coalesce(max(id), 0) as newest_id
-      from (select id, status, created_at from orders where status = 'pending'
+      from (select id, created_at from orders where status = 'pending'
              union all
-            select id, status, created_at from orders where status = 'confirmed') open_orders";
+            select id, created_at from orders where status = 'confirmed') open_orders";
 
 #[derive(Clone, Copy, Default, FromQueryResult)]
 pub(crate) struct Census {
     pub(crate) open: i64,
-    /// A checksum of the confirmed orders' ids. It changes when an order enters or leaves the status `confirmed`. A
-    /// changed checksum shows that events are flowing between the services.
-    pub(crate) confirmed_checksum: i64,
+    /// When an order last got its second answer, by the database's clock.
+    pub(crate) answered_at_ms: i64,
     /// The open orders that can delay new ones. An order that was over a minute old when events last passed through all
     /// services waits for an operator or for the provider instead. One hour is the limit, in case no probe passes.
     pub(crate) backlog: i64,

@@ -22,8 +22,10 @@ select id, total_minor, currency, status, stock, payment, cancel_reason, version
 const LOCK_OVERDUE: &str = "
 select id, total_minor, currency, status, stock, payment, cancel_reason, version, trace::text,
        extract(epoch from clock_timestamp() - created_at)::float8 as age_s
-  from orders where status = 'pending' and answer_due_at < now()
-       and (answer_due_at < (select flowing_at from pipeline_probe) or created_at <= now() - make_interval(secs => $2))
+  from orders where status = 'pending' and answer_due_at < now() and id <> all ($3::bigint[])
+       and (answer_due_at < (select flowing_at from pipeline_probe)
+                and not exists (select from deadline_extensions where order_id = id)
+            or created_at <= now() - make_interval(secs => $2))
  order by answer_due_at limit $1 for update skip locked";
 
 const SAVE: &str = "
@@ -78,15 +80,16 @@ pub(crate) async fn lock(
     rows.iter().map(read_locked).collect()
 }
 
-/// Locks up to `limit` pending orders that are past their deadline. While events are not flowing between the services,
-/// an overdue order is skipped until its age reaches `max_wait`.
+/// Locks up to `limit` pending orders that are past their deadline, apart from `skipped`. While events are not flowing,
+/// or an order's deadline awaits its extension, the order is skipped until its age reaches `max_wait`.
 pub(crate) async fn lock_overdue(
     tx: &DatabaseTransaction,
     limit: i64,
     max_wait: std::time::Duration,
+    skipped: &[OrderId],
 ) -> Result<BTreeMap<OrderId, Locked>, DbErr> {
-    let rows =
-        tx.query_all_raw(statement(LOCK_OVERDUE, [limit.into(), max_wait.as_secs_f64().into()])).await?;
+    let values = [limit.into(), max_wait.as_secs_f64().into(), super::ids(skipped)];
+    let rows = tx.query_all_raw(statement(LOCK_OVERDUE, values)).await?;
     rows.iter().map(read_locked).collect()
 }
 

@@ -39,7 +39,8 @@ async fn backlog_limit_ignores_old_orders_and_ends_with_an_outage() {
         select 'ada', 'pending', 1, 'EUR', 1, n, '', now() - interval '10 minutes' from generate_series(1, 5000) n;
         update pipeline_probe set flowing_at = now()";
     let confirm_one = "
-        update orders set status = 'confirmed' where id = (select min(id) from orders where status = 'pending')";
+        update orders set status = 'confirmed' where id = (select min(id) from orders where status = 'pending');
+        update pipeline_probe set answered_at = now()";
 
     client.batch_execute(stuck_orders).await.unwrap();
     for _ in 0..250 {

@@ -1,0 +1,2 @@
+drop table deadline_extensions;
+alter table pipeline_probe drop column answered_at;
