@@ -17,10 +17,11 @@ use operations::{
 use url::Url;
 
 use super::{
-    FailureList, Outbox, dead_letters,
+    FailureList, Finding, Outbox, dead_letters,
     group::{Consumer, Coverage, Followed},
     newcomers::{self, Newcomer},
     scrape::{events, scrape},
+    shop,
 };
 use crate::problem::{PANEL_TIMEOUT, Problem, Result, panel, panel_within};
 
@@ -48,6 +49,7 @@ pub(crate) struct Consumers {
     /// Whether a database that could not be searched may have more consumers.
     pub(crate) may_lack_consumers: bool,
     pub(crate) problems: Vec<Problem>,
+    pub(super) shop_findings: Vec<Finding>,
 }
 
 pub(super) struct Reader<'a> {
@@ -97,6 +99,7 @@ impl<'a> Reader<'a> {
                 return Consumers { problems: vec![problem], ..Consumers::default() };
             }
         };
+        found.shop_findings = shop::read(&mut self.pool, databases).await;
         found.may_lack_consumers = self.next_discovery.is_none();
         found.subscriptions = self.consumers.values().flat_map(Followed::all_subscriptions).collect();
 

@@ -37,7 +37,7 @@ impl Level {
 }
 
 /// Something that needs an operator's attention.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub struct Finding {
     /// Whether it is known to be wrong.
     pub level: Level,
@@ -147,6 +147,7 @@ fn of_consumers(consumers: &Consumers) -> Vec<Finding> {
     let letters: usize = consumers.dead_letters.iter().map(|list| list.total).sum();
     let duplicates: usize = consumers.all.iter().map(Consumer::duplicate_dead_letters).sum();
     findings.extend(counted(letters - duplicates, "dead letter", DEAD_LETTERS));
+    findings.extend(consumers.shop_findings.iter().cloned());
     findings
 }
 

@@ -14,6 +14,7 @@ mod once;
 mod outboxes;
 mod sampled;
 mod scrape;
+mod shop;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
