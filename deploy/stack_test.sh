@@ -65,16 +65,34 @@ check_console() {
     done
 }
 
+orders_sql() { dc exec --no-TTY postgres psql --username brew --no-align --tuples-only order_service --command "$1"; }
+
+# Usage: check_slowest_order AFTER_ID
 # The documented bound is five seconds, or the work of 1,000 orders. A starved machine may take twice that, plus ten.
 check_slowest_order() {
-    awk '/completed per second/ { gsub(/[^0-9.]/, ""); rate = $0 + 0 }
-        /placed to completed max/ { gsub(/[^0-9]/, ""); slowest = $0 / 1000 }
+    orders_sql "
+        select count(*) / extract(epoch from max(at) - min(created_at)), extract(epoch from max(at - created_at))
+          from orders join order_history on order_id = id
+         where id > $1 and to_status in ('completed', 'cancelled')" |
+        awk -F '|' '{ rate = $1 + 0; slowest = $2 + 0 }
         END {
             if (!rate) exit 1
             bound = 1000 / rate > 5 ? 1000 / rate : 5
             printf "the slowest order took %.1f s, and the bound is %.1f s at %d orders a second\n", slowest, bound, rate
             exit slowest > 2 * bound + 10
-        }' "$WORK/load"
+        }'
+}
+
+# Usage: overload LOAD_OPTION...
+overload() {
+    local after_id
+    after_id=$(orders_sql 'select coalesce(max(id), 0) from orders')
+
+    python3 deploy/peak_memory.py docker compose --progress quiet run --rm --no-TTY load \
+        load --no-retry --rate "${STACK_OVERLOAD_RATE:-1000}" "$@" | tee "$WORK/load" ||
+        die "the stack did not withstand the load"
+    grep --quiet 'rejected[^0-9]*[1-9]' "$WORK/load" || die "the shop refused no order; raise STACK_OVERLOAD_RATE"
+    check_slowest_order "$after_id" || die "backpressure did not bound the orders' latency"
 }
 
 build=(--build)
@@ -98,11 +116,9 @@ fi
 
 if [ "${1:-}" = overload ]; then
     dc up "${build[@]}" --wait --scale outbox-publisher=6 || die "the stack failed to start"
-    python3 deploy/peak_memory.py docker compose --progress quiet run --rm --no-TTY load \
-        load --no-retry --rate "${STACK_OVERLOAD_RATE:-1000}" --duration "${STACK_OVERLOAD_DURATION:-10m}" | tee "$WORK/load" ||
-        die "the stack did not withstand the load"
-    grep --quiet 'rejected[^0-9]*[1-9]' "$WORK/load" || die "the shop refused no order; raise STACK_OVERLOAD_RATE"
-    check_slowest_order || die "backpressure did not bound the orders' latency"
+    overload --mix 1 --duration "${STACK_OVERLOAD_DURATION:-10m}"
+    # This outlasts the minute after which the shop would mistake a rush for an outage.
+    overload --rush --duration 90s
     stop_if_crashed
     say "PASS: nothing crashed, and no event was lost or applied twice"
     exit

@@ -4,6 +4,7 @@
 #   test.sh quick           all tests that slow_tests.txt does not list
 #   test.sh slow [COMMIT]   the listed tests, or only those that guard the files changed since COMMIT
 #   test.sh named TEXT      the tests whose names contain TEXT, on the warm servers
+#   test.sh mistakes [RE]   the suite `mistakes`, or its tests whose names match RE
 #   test.sh up              only starts the warm servers
 #   test.sh guards COMMIT   only prints the patterns of `test.sh slow COMMIT`
 #
@@ -64,7 +65,7 @@ work() {
         log=$RESULTS/$number/log
         SECONDS=0
         result=FAILED
-        if (cd "$folder" && run_with_timeout "$LIMIT_S" "$binary" --exact "${test#* }") </dev/null >"$log" 2>&1 &&
+        if (cd "$folder" && run_with_timeout "$LIMIT_S" "$binary" --exact "${test#* }" --show-output) </dev/null >"$log" 2>&1 &&
             grep -q '^test result: ok. 1 passed' "$log"; then
             result=ok
             grep -o 'test not run: .*' "$log" && result=skipped
@@ -156,7 +157,7 @@ prepare() {
 
 list_all() {
     build_programs --tests
-    list_tests --workspace >"$RESULTS/all"
+    list_tests --workspace --tests >"$RESULTS/all"
     check_slow_list
 }
 
@@ -187,6 +188,13 @@ run_slow() {
     report
 }
 
+run_mistakes() {
+    build_programs
+    list_tests --workspace --test mistakes | PATTERN=$1 awk '$NF ~ ENVIRON["PATTERN"]' >"$RESULTS/tests"
+    LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers "$CORES"
+    report
+}
+
 run_named() {
     local package
     # install/Cargo.toml explains this package.
@@ -201,7 +209,7 @@ run_named() {
 
     if [[ -n $needs_programs || ! -x $BREW ]]; then build_programs; fi
     "$CARGO" build "${selection[@]}" --tests
-    list_tests "${selection[@]}" | TEXT=$1 awk 'index($NF, ENVIRON["TEXT"])' >"$RESULTS/tests"
+    list_tests "${selection[@]}" --tests | TEXT=$1 awk 'index($NF, ENVIRON["TEXT"])' >"$RESULTS/tests"
     [[ -s $RESULTS/tests ]] || die "no test's name contains $1"
 
     export LIMIT_S=$SLOW_LIMIT_S
@@ -217,7 +225,7 @@ run_named() {
 }
 
 case ${1:-} in
-quick | slow | named)
+quick | slow | mistakes | named)
     prepare "$1"
     "run_$1" "${2:-}"
     ;;
@@ -230,5 +238,5 @@ guards) guards_since "$2" ;;
 list) list_binary "$2" ;;
 workers) start_workers "$2" ;;
 work) work ;;
-*) die "usage: test.sh quick | slow [COMMIT] | named TEXT | up | guards COMMIT" ;;
+*) die "usage: test.sh quick | slow [COMMIT] | mistakes [RE] | named TEXT | up | guards COMMIT" ;;
 esac

@@ -13,7 +13,7 @@ list_binary() {
 
 # Usage: list_tests CARGO_ARGUMENT...
 list_tests() {
-    "$CARGO" test --quiet "$@" --tests --config "target.'cfg(all())'.runner = ['''$SELF''', 'list']"
+    "$CARGO" test --quiet "$@" --config "target.'cfg(all())'.runner = ['''$SELF''', 'list']"
 }
 
 # Prints "BINARY PREFIX PATH..." for each pattern of slow_tests.txt.

@@ -33,12 +33,12 @@ async fn a_five_minute_broker_outage_cancels_no_order() {
     drop(cpu);
     shop.customers.load(30, 10 * SECOND).await;
     broker.freeze();
-    shop.customers.load(150, OUTAGE / 2).await;
+    shop.mix(1, OUTAGE.as_secs() / 2).await;
     broker.kill().await;
-    shop.customers.load(150, OUTAGE / 2).await;
+    shop.mix(1, OUTAGE.as_secs() / 2).await;
     let _cpu = CPU.lock().await;
     broker.restart().await;
-    shop.assert_all_complete(330).await;
+    shop.assert_none_timed_out().await;
 }
 
 #[tokio::test]
@@ -49,13 +49,13 @@ async fn orders_are_not_cancelled_during_a_five_minute_outbox_pause() {
     drop(cpu);
     shop.customers.load(30, 10 * SECOND).await;
     shop.brew("outbox pause --why test").await;
-    shop.customers.load(300, OUTAGE).await;
+    shop.mix(1, OUTAGE.as_secs()).await;
     let _cpu = CPU.lock().await;
     shop.brew("outbox resume").await;
-    shop.assert_all_complete(330).await;
+    shop.assert_none_timed_out().await;
 }
 
-/// Each outage queues 1,800 orders, which exceeds the limit of the backlog.
+/// Each outage queues about 1,500 orders, which exceeds the limit of the backlog.
 #[tokio::test]
 async fn shop_accepts_every_order_during_an_outage_of_kafka_the_publishers_or_a_consumer() {
     let _cpu = CPU.lock().await;
@@ -64,21 +64,36 @@ async fn shop_accepts_every_order_during_an_outage_of_kafka_the_publishers_or_a_
     shop.customers.load(10, SECOND).await;
     shop.assert_all_complete(10).await;
 
-    let mut orders = 10;
     for service in [Some(PUBLISHER), Some(INVENTORY), None] {
         match service {
             Some(name) => shop.kill(name).await,
             None => broker.kill().await,
         }
-        assert_eq!(shop.customers.count_accepted(1800, 90 * SECOND).await, 1800, "without {service:?}");
+        assert_eq!(shop.mix(20, 90).await["accepted"], 1800, "without {service:?}");
 
         match service {
             Some(name) => shop.start(name, &[]).await,
             None => broker.restart().await,
         }
-        orders += 1800;
-        shop.assert_all_complete(orders).await;
+        shop.assert_none_timed_out().await;
     }
+}
+
+/// inventory-service stays in its consumer group, so nothing reports the outage. Declined cards still end orders.
+#[tokio::test]
+async fn shop_accepts_every_order_from_the_65th_second_of_an_unreported_outage() {
+    let _cpu = CPU.lock().await;
+    let (server, broker) = tokio::join!(Server::start(), Broker::start());
+    let shop = open(&server, &broker).await;
+    shop.customers.load(10, SECOND).await;
+    shop.assert_all_complete(10).await;
+
+    shop.refuse_connections(INVENTORY).await;
+    shop.mix(20, 65).await;
+    assert_eq!(shop.mix(20, 20).await["accepted"], 400);
+
+    shop.allow_connections(INVENTORY).await;
+    shop.assert_none_timed_out().await;
 }
 
 #[tokio::test]
@@ -135,19 +150,15 @@ async fn faults_of_the_whole_database_make_no_dead_letter() {
     shop.assert_all_complete(10).await;
 
     shop.execute(INVENTORY, "alter table reservation_lines rename to dropped").await;
-    shop.customers.load(75, 15 * SECOND).await;
+    shop.mix(5, 15).await;
     shop.execute(INVENTORY, "alter table dropped rename to reservation_lines").await;
-    shop.customers.load(25, 5 * SECOND).await;
+    shop.mix(5, 5).await;
     shop.await_final_orders().await;
 
-    let connections = |allowed| format!("alter database inventory_service allow_connections {allowed}");
-    let disconnect =
-        "select pg_terminate_backend(pid) from pg_stat_activity where datname = 'inventory_service'";
-    shop.admin.execute(&connections(false)).await;
-    shop.admin.execute(disconnect).await;
-    shop.customers.load(75, 15 * SECOND).await;
-    shop.admin.execute(&connections(true)).await;
-    shop.customers.load(25, 5 * SECOND).await;
+    shop.refuse_connections(INVENTORY).await;
+    shop.mix(5, 15).await;
+    shop.allow_connections(INVENTORY).await;
+    shop.mix(5, 5).await;
     shop.await_final_orders().await;
 
     let slow_check = "
@@ -156,9 +167,9 @@ async fn faults_of_the_whole_database_make_no_dead_letter() {
         create trigger delay before update on restore_check
            for each row when (new.incarnation <> old.incarnation) execute function delay()";
     shop.execute(INVENTORY, slow_check).await;
-    tokio::join!(shop.customers.load(100, 20 * SECOND), server.restart());
+    tokio::join!(shop.mix(5, 20), server.restart());
 
-    shop.assert_all_complete(310).await;
+    shop.assert_none_timed_out().await;
     assert_eq!([shop.dead_letters(INVENTORY).await, shop.dead_letters(PAYMENTS).await], [0, 0]);
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use testkit::until;
 
 use crate::shop::{INVENTORY, ORDERS, Shop};
@@ -23,18 +22,18 @@ async fn backlog_of_an_outage_is_limited_once_a_slow_consumer_works_on_it() {
     shop.await_final_orders().await;
 
     shop.stop(INVENTORY).await;
-    join_all([(); 4].map(|()| shop.customers.load(375, SECOND))).await;
+    assert_eq!(shop.mix(100, 18).await["rejected"], 0);
 
     shop.execute(INVENTORY, COMMIT_EVERY_FIVE_SECONDS).await;
     shop.start(INVENTORY, &[("BREW__CONSUMER__BATCH_MAX_RECORDS", "10")]).await;
     until("a refusal", async || shop.customers.try_place("latte", "tok_good").await.err()).await;
     // One order in five seconds is always accepted.
-    assert!(shop.customers.count_accepted(30, 15 * SECOND).await <= 4);
+    assert!(shop.mix(2, 15).await["accepted"].as_u64() <= Some(4));
     shop.execute(ORDERS, AGE_THE_QUEUE).await;
-    assert!(shop.customers.count_accepted(30, 15 * SECOND).await <= 4);
+    assert!(shop.mix(2, 15).await["accepted"].as_u64() <= Some(4));
 
     shop.stop(INVENTORY).await;
     shop.execute(INVENTORY, "drop function delay cascade").await;
     shop.start(INVENTORY, &[]).await;
-    shop.assert_all_complete(shop.count(ORDERS, "orders").await).await;
+    shop.assert_none_timed_out().await;
 }

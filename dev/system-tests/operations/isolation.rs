@@ -44,7 +44,7 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
     // The second order is charged but cannot complete, so its cancellation needs a refund.
     let two_orders = "new.status = 'committed' and new.order_id in ('order-1', 'order-2')";
     shop.refuse(INVENTORY, "reservations", two_orders).await;
-    shop.refuse(PAYMENTS, "gateway_calls", "new.operation = 'refund'").await;
+    shop.refuse(PAYMENTS, "gateway_calls", "new.operation = 'refund' and new.order_id = 'order-2'").await;
     shop.customers.load(12, SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 10).await;
     shop.await_count(PAYMENTS, "payments where status = 'captured'", 12).await;
@@ -52,8 +52,8 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
 
     shop.customers.load(10, SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 20).await;
-    shop.customers.keep_ordering(inventory.await_value(DEAD_LETTERS, 2)).await;
-    shop.customers.keep_ordering(payments.await_value(DEAD_LETTERS, 1)).await;
+    shop.during_mix(10, inventory.await_value(DEAD_LETTERS, 2)).await;
+    shop.during_mix(10, payments.await_value(DEAD_LETTERS, 1)).await;
 
     let status = shop.brew(&format!("inbox status --url {}", shop.database(INVENTORY).url)).await;
     assert!(status.contains("brewctl dlq list --of inventory-service"), "{status}");
@@ -64,7 +64,7 @@ async fn failing_confirmation_and_refund_hold_up_only_their_own_orders() {
     shop.fix(PAYMENTS).await;
     shop.brew("dlq redrive --all").await;
     shop.await_count(ORDERS, "orders where id = 1 and status = 'completed'", 1).await;
-    shop.await_count(PAYMENTS, "payments where status = 'refunded'", 1).await;
+    shop.await_count(PAYMENTS, "payments where order_id = 'order-2' and status = 'refunded'", 1).await;
     shop.brew("verify --wait 60s").await;
 }
 
@@ -73,7 +73,8 @@ async fn failing_burst_and_its_redrive_hold_up_no_other_order() {
     let mut shop = Shop::open().await;
     shop.customers.load(1, SECOND).await;
     shop.await_final_orders().await;
-    shop.refuse(INVENTORY, "reservation_lines", "new.sku = 'mocha'").await;
+    let first_mochas = "new.sku = 'mocha' and substr(new.order_id, 7)::bigint <= 31";
+    shop.refuse(INVENTORY, "reservation_lines", first_mochas).await;
     let await_dead_letters = async |shop: &Shop, count| {
         until("the dead letters", async || (shop.dead_letters(INVENTORY).await == count).then_some(())).await;
     };
@@ -84,7 +85,7 @@ async fn failing_burst_and_its_redrive_hold_up_no_other_order() {
     shop.customers.load(12, 6 * SECOND).await;
     shop.await_count(ORDERS, COMPLETED, 13).await;
     assert_eq!(shop.dead_letters(INVENTORY).await, 0, "the lattes waited for the mochas' dead letters");
-    shop.customers.keep_ordering(await_dead_letters(&shop, 30)).await;
+    shop.during_mix(10, await_dead_letters(&shop, 30)).await;
 
     shop.start(INVENTORY, &[]).await;
     shop.brew("dlq redrive --all").await;
@@ -134,11 +135,11 @@ async fn failing_migration_of_two_minutes_cancels_no_order_and_shows_as_retrying
     let required_column = "alter table reservations add barista text not null default 'Ada';
                            alter table reservations alter barista drop default";
     shop.execute(INVENTORY, required_column).await;
-    shop.customers.load(20, SECOND).await;
+    shop.mix(20, 1).await;
     inventory.await_value(STUCK_KEYS, 20).await;
     let old_orders = "orders where status = 'pending' and created_at < now() - interval '2 minutes'";
-    let have_aged = async || (shop.count(ORDERS, old_orders).await == 20).then_some(());
-    within(130 * SECOND, "two minutes", have_aged).await;
+    let have_aged = async || (shop.count(ORDERS, old_orders).await > 0).then_some(());
+    shop.during_mix(2, within(130 * SECOND, "two minutes", have_aged)).await;
 
     let metrics = http_get(&console, "/metrics").await.unwrap();
     assert!(metrics.contains("brew_group_stopped{group=\"inventory-service\"} 0"), "{metrics}");
@@ -146,7 +147,7 @@ async fn failing_migration_of_two_minutes_cancels_no_order_and_shows_as_retrying
     assert!(status.contains("brew.orders.v1/"), "{status}");
 
     shop.execute(INVENTORY, "alter table reservations drop barista").await;
-    shop.assert_all_complete(21).await;
+    shop.assert_none_timed_out().await;
     inventory.await_value(STUCK_KEYS, 0).await;
     assert_eq!(shop.dead_letters(INVENTORY).await, 0);
 }

@@ -15,6 +15,7 @@ mod isolation;
 mod journal;
 mod listeners;
 mod outbox_commands;
+mod provider;
 mod receiver;
 mod recovery_commands;
 mod restart;

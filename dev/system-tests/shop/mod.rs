@@ -1,5 +1,5 @@
-//! Runs the shop's services as processes with their default settings. The `operations` and `faults` tests use this
-//! module.
+//! Runs the shop's services as processes with their default settings. The `operations`, `faults` and `mistakes` tests
+//! use this module.
 #![allow(dead_code, reason = "each test binary uses a part")]
 
 use std::{
@@ -7,6 +7,7 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     process::{Output, Stdio},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -15,7 +16,7 @@ use proto::order::v1::{OrderLine, PlaceOrderRequest, order_service_client::Order
 use testkit::{Service, TestDatabase, free_address, until};
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::{
-    Code, Status,
+    Status,
     transport::{Channel, Endpoint},
 };
 use uuid::Uuid;
@@ -204,6 +205,42 @@ impl Shop {
         stdout
     }
 
+    /// Offers `rate` mixed orders a second, without retrying the rejected ones. Returns the report of `brewctl load`.
+    pub async fn mix(&self, rate: u32, seconds: u64) -> serde_json::Value {
+        static SEED: AtomicU64 = AtomicU64::new(1);
+        let seed = SEED.fetch_add(1, Relaxed);
+        let load =
+            format!("load --mix {seed} --rate {rate} --duration {seconds}s --no-retry --no-verify --json");
+
+        let output =
+            tokio::process::Command::from(self.command(&load)).kill_on_drop(true).output().await.unwrap();
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    }
+
+    /// Offers mixed orders until `wait` ends. A failing event becomes a dead letter only after a later success of its
+    /// type, and a rebalance restarts its wait.
+    pub async fn during_mix<T>(&self, rate: u32, wait: impl Future<Output = T>) -> T {
+        tokio::select! {
+            result = wait => result,
+            report = self.mix(rate, 3600) => panic!("the load has ended: {report}"),
+        }
+    }
+
+    pub async fn refuse_connections(&self, service: &str) {
+        let name = service.replace('-', "_");
+        let disconnect =
+            format!("select pg_terminate_backend(pid) from pg_stat_activity where datname = '{name}'");
+
+        self.admin.execute(&format!("alter database {name} allow_connections false")).await;
+        self.admin.execute(&disconnect).await;
+    }
+
+    pub async fn allow_connections(&self, service: &str) {
+        self.admin
+            .execute(&format!("alter database {} allow_connections true", service.replace('-', "_")))
+            .await;
+    }
+
     /// Makes each write to `table` raise an exception if `condition` holds for the row `new`, until [`Self::fix`].
     pub async fn refuse(&self, service: &str, table: &str, condition: &str) {
         let sql = format!(
@@ -218,11 +255,15 @@ impl Shop {
         self.execute(service, "drop function refuse cascade").await;
     }
 
-    /// The number of dead letters that `service` has written for order events.
+    /// The number of dead letters that `service` has written.
     pub async fn dead_letters(&self, service: &str) -> usize {
-        let topic = events::topic::dead_letter(events::topic::ORDERS, service);
         let kafka = messaging::KafkaOptions::new(&self.brokers);
-        messaging::read_all(&kafka, &topic, Duration::from_secs(30)).await.unwrap().len()
+        let mut count = 0;
+        for (topic, _) in operations::shop::CONSUMERS.iter().filter(|(_, consumer)| *consumer == service) {
+            let topic = events::topic::dead_letter(topic, service);
+            count += messaging::read_all(&kafka, &topic, Duration::from_secs(30)).await.unwrap().len();
+        }
+        count
     }
 
     /// Runs `select count(*) from {rows}` in the database of `service`.
@@ -247,6 +288,13 @@ impl Shop {
         self.await_final_orders().await;
         assert_eq!(self.count(ORDERS, "orders where status = 'cancelled'").await, 0, "cancelled orders");
         assert_eq!(self.count(ORDERS, "orders").await, orders);
+        self.brew("verify --wait 60s").await;
+    }
+
+    /// Like [`Self::assert_all_complete`] for mixed traffic, in which customers cause some cancellations.
+    pub async fn assert_none_timed_out(&self) {
+        self.await_final_orders().await;
+        assert_eq!(self.count(ORDERS, "orders where cancel_reason = 'timed_out'").await, 0, "timeouts");
         self.brew("verify --wait 60s").await;
     }
 }
@@ -279,35 +327,6 @@ impl Customers {
 
     pub async fn try_place(&self, sku: &str, token: &str) -> Result<(), Status> {
         self.0.clone().place_order(request(sku, token)).await.map(drop)
-    }
-
-    /// Offers `orders` valid orders, evenly spread over `duration` and without retries.
-    pub async fn count_accepted(&self, orders: u32, duration: Duration) -> u32 {
-        let mut pace = tokio::time::interval(duration / orders);
-        let mut accepted = 0;
-        for _ in 0..orders {
-            pace.tick().await;
-            match self.try_place("latte", "tok_good").await {
-                Ok(()) => accepted += 1,
-                Err(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status}"),
-            }
-        }
-        accepted
-    }
-
-    /// Places a valid and a declined order each second, until `wait` ends. A failing event becomes a dead letter only
-    /// after a later success of its type, and a rebalance restarts its wait.
-    pub async fn keep_ordering<T>(&self, wait: impl Future<Output = T>) -> T {
-        let ordering = async {
-            loop {
-                self.place("latte", "tok_declined").await;
-                self.load(1, Duration::from_secs(1)).await;
-            }
-        };
-        tokio::select! {
-            result = wait => result,
-            never = ordering => never,
-        }
     }
 
     /// Places `orders` valid orders, evenly spread over `duration`.
