@@ -28,7 +28,8 @@ const MAX_RECORDS: usize = 10_000;
 const MAX_BYTES: usize = 32 * 1024 * 1024;
 /// Retries can run for this long before new records get their turn.
 pub(super) const RETRY_BURST: Duration = Duration::from_millis(100);
-/// An event's first retries go before the others, so that a brief conflict does not queue behind a lasting fault.
+/// Every second retry prefers an event with at most this many failures, so that a brief conflict does not queue behind
+/// a lasting fault. If every retry did, a stream of new failures could starve the older ones.
 const EARLY_RETRIES: u32 = 3;
 
 /// What an event's error points to.
@@ -58,6 +59,7 @@ pub(super) struct Waiting {
     read_offsets: BTreeMap<TopicPartition, i64>,
     /// Until then, retries have used their half of the time.
     next_retry_share: Option<Instant>,
+    prefers_early_retry: bool,
 }
 
 struct Lane {
@@ -99,6 +101,7 @@ impl Waiting {
             bytes: 0,
             read_offsets: BTreeMap::new(),
             next_retry_share: None,
+            prefers_early_retry: true,
         }
     }
 
@@ -196,7 +199,9 @@ impl Waiting {
             return None;
         }
         let due = self.lanes.iter_mut().filter(|(_, lane)| lane.due_at <= now);
-        let (key, lane) = due.min_by_key(|(_, lane)| (lane.has_failed_often(), lane.due_at))?;
+        let (key, lane) =
+            due.min_by_key(|(_, lane)| (self.prefers_early_retry && lane.has_failed_often(), lane.due_at))?;
+        self.prefers_early_retry = !self.prefers_early_retry;
 
         // A bad key's time counts from the read. If each of its events got 30 seconds of its own, a busy key would fill
         // the memory, and so stop all others.

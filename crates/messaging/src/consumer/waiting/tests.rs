@@ -312,6 +312,20 @@ fn five_minute_rule_ignores_an_older_event_that_waits_for_the_database() {
 }
 
 #[test]
+fn stream_of_new_failures_does_not_starve_an_older_event() {
+    let mut member = Member::new();
+    member.attempt_time = Duration::from_millis(100);
+    let older = member.send("a", "created", 10 * SECOND);
+    member.run_for(5 * SECOND);
+
+    for key in 0..60 {
+        member.send(key, "created", Duration::MAX);
+        member.run_for(SECOND / 3);
+    }
+    assert!(member.applied.contains(&older));
+}
+
+#[test]
 fn busy_bad_key_does_not_fill_the_memory() {
     let mut member = Member::new();
     for _ in 0..300 {
