@@ -30,6 +30,11 @@ impl Sweep {
         self.skipped_until.keys().copied().collect()
     }
 
+    /// Whether a single order can be the cause of `error`. A sweep skips locked rows, so only a table's lock stops it.
+    pub fn can_bisect(error: &(impl Error + 'static)) -> bool {
+        database_error(error).is_some_and(|error| lets_event_wait(error) && !is_lock_error(error))
+    }
+
     /// Starts a sweep over `orders`.
     pub fn begin(&mut self, mut orders: Vec<OrderId>) {
         orders.sort_unstable();
@@ -45,8 +50,7 @@ impl Sweep {
 
     /// Splits `part`, or reports and skips its only order. Returns `error` if no single order can be its cause.
     pub fn record_failure<E: Error + 'static>(&mut self, mut part: Vec<OrderId>, error: E) -> Result<(), E> {
-        // A sweep skips locked rows, so a lock that stops it is a table's.
-        if !database_error(&error).is_some_and(|error| lets_event_wait(error) && !is_lock_error(error)) {
+        if !Self::can_bisect(&error) {
             return Err(error);
         }
 

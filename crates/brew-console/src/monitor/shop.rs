@@ -1,4 +1,4 @@
-//! Finds what is stuck in the shop although its outboxes and consumers may look healthy.
+//! Reports a stalled pipeline, stuck orders and failing provider calls.
 
 use operations::{Database, Databases, Pool};
 use tokio_postgres::{Row, types::Type};

@@ -75,8 +75,8 @@ pub(crate) async fn lock(
     tx: &DatabaseTransaction,
     orders: BTreeSet<OrderId>,
 ) -> Result<BTreeMap<OrderId, Locked>, DbErr> {
-    let ids: Vec<i64> = orders.into_iter().map(|id| id.0).collect();
-    let rows = tx.query_all_raw(statement(LOCK, [ids.into()])).traced("SELECT", "orders").await?;
+    let ids = super::ids(&Vec::from_iter(orders));
+    let rows = tx.query_all_raw(statement(LOCK, [ids])).traced("SELECT", "orders").await?;
     rows.iter().map(read_locked).collect()
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use database::internal::lets_event_wait;
 use recovery::restore::Fence;
 use sea_orm::{DatabaseConnection, DbErr};
 use shop_service::internal::Sweep;
@@ -33,7 +32,7 @@ pub(crate) async fn take_calls(
 ) -> Result<Vec<Leased>, DbErr> {
     let skipped = sweep.skipped();
     match calls::lease_due(Fence::Required, db, pick, lease, limit, Orders::Except(&skipped)).await {
-        Err(error) if lets_event_wait(&error) => sweep.begin(calls::due_orders(db, &skipped, limit).await?),
+        Err(error) if Sweep::can_bisect(&error) => sweep.begin(calls::due_orders(db, &skipped, limit).await?),
         leased => return leased,
     }
 

@@ -182,7 +182,7 @@ pub(crate) async fn insert(tx: &DatabaseTransaction, calls: &[NewCall]) -> Resul
 pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> Result<Vec<OrderId>, DbErr> {
     let rows =
         tx.query_all_raw(statement(WITHDRAW, [orders.into()])).traced("DELETE", "gateway_calls").await?;
-    rows.iter().map(|row| parse_id(&row.try_get::<String>("", "order_id")?)).collect()
+    rows.iter().map(order_id).collect()
 }
 
 /// Reserves up to `limit` due provider calls for this replica to send. A call that is still unfinished when its lease
@@ -243,11 +243,15 @@ pub(crate) async fn due_orders(
         select order_id from gateway_calls
          where state = 'pending' and due_at <= now() and order_id <> all ($1::text[]) order by due_at limit $2";
     let rows = db.query_all_raw(statement(sql, [texts(skipped), (limit as i64).into()])).await?;
-    rows.iter().map(|row| parse_id(&row.try_get::<String>("", "order_id")?)).collect()
+    rows.iter().map(order_id).collect()
 }
 
 fn texts(orders: &[OrderId]) -> Value {
     Vec::from_iter(orders.iter().map(ToString::to_string)).into()
+}
+
+fn order_id(row: &QueryResult) -> Result<OrderId, DbErr> {
+    parse_id(&row.try_get::<String>("", "order_id")?)
 }
 
 fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
@@ -255,7 +259,7 @@ fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
     let operation = text("operation")?;
     let call = Call {
         id: row.try_get("", "id")?,
-        order_id: parse_id(&text("order_id")?)?,
+        order_id: order_id(row)?,
         operation: Operation::parse(&operation)
             .ok_or_else(|| DbErr::Type(format!("unknown operation {operation}")))?,
         idempotency_key: text("idempotency_key")?,
