@@ -225,8 +225,9 @@ test-unit: ## Run the tests that need no server
 test-slow: setup ## Run the tests that `make test` leaves out; SINCE=commit runs those that guard the changed files
 	@CARGO=$(CARGO) dev/test.sh slow $(SINCE)
 
-test-mistakes: setup ## Make ordinary mistakes in the shop's databases, under mixed traffic; CASES selects tests by name
-	@CARGO=$(CARGO) dev/test.sh mistakes '$(CASES)'
+# An unoptimised shop needs more than a core for this traffic, so the suite would measure the lack of CPU.
+test-mistakes: setup ## Make ordinary mistakes in the shop's databases, under mixed traffic (release build); CASES selects tests
+	@$(RELEASE) && SHOP_BREW=$(abspath $(TARGET))/release/brew CARGO=$(CARGO) dev/test.sh mistakes '$(CASES)'
 
 test-up: setup build ## Start the warm servers, which `make test T=name` and `cargo test` use
 	@dev/test.sh up

@@ -191,7 +191,7 @@ run_slow() {
 run_mistakes() {
     build_programs
     list_tests --workspace --test mistakes | PATTERN=$1 awk '$NF ~ ENVIRON["PATTERN"]' >"$RESULTS/tests"
-    LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers "$CORES"
+    LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers $((CORES + 1))
     report
 }
 

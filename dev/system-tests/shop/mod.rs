@@ -182,7 +182,7 @@ impl Shop {
     }
 
     fn command(&self, arguments: &str) -> std::process::Command {
-        let mut command = std::process::Command::new(BREW);
+        let mut command = std::process::Command::new(program("brew"));
         command
             .args(arguments.split(' '))
             .env("BREW_STATE", &self.state)
@@ -352,6 +352,8 @@ fn request(sku: &str, token: &str) -> PlaceOrderRequest {
 }
 
 /// The path of the program `name`, which Cargo builds beside `brew`.
+/// `SHOP_BREW` selects another build of all programs.
 pub fn program(name: &str) -> String {
-    Path::new(BREW).with_file_name(name).display().to_string()
+    let brew = std::env::var("SHOP_BREW").unwrap_or_else(|_| BREW.to_owned());
+    Path::new(&brew).with_file_name(name).display().to_string()
 }
