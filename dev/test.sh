@@ -191,7 +191,8 @@ run_slow() {
 run_mistakes() {
     build_programs
     list_tests --workspace --test mistakes | PATTERN=$1 awk '$NF ~ ENVIRON["PATTERN"]' >"$RESULTS/tests"
-    LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers $((CORES + 1))
+    # One shop under this traffic needs most of a core, and the cases check how long an order takes.
+    LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers "$CORES"
     report
 }
 
