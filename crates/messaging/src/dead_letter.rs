@@ -42,7 +42,7 @@ impl DeadLetters {
     pub fn new(options: &KafkaOptions, consumer: &str) -> Self {
         // Initialise the counter to zero, so that Prometheus sees the first dead letter as an increase.
         DEAD_LETTERS.add(0, &[KeyValue::new("group", consumer.to_owned())]);
-        let mut options = options.clone();
+        let mut options = options.for_copies();
         options.max_message_bytes += EXTRA_BYTES;
         Self { options, consumer: consumer.to_owned(), producer: None }
     }

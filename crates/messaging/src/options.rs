@@ -80,13 +80,28 @@ fn property(key: &str) -> Option<String> {
     }
 }
 
+/// Ends the refusal of a property that a Java application's settings often have.
+fn substitute(key: &str) -> &'static str {
+    match key.replace('_', ".").as_str() {
+        "acks" | "enable.idempotence" => {
+            "; remove it, since Brew's producers are idempotent and use acks=all"
+        }
+        "bootstrap.servers" => "; set kafka.brokers or KAFKA_BROKERS instead",
+        "max.request.size" | "message.max.bytes" => "; set kafka.max_message_bytes instead",
+        "sasl.jaas.config" => "; set sasl_username and sasl_password instead",
+        "ssl.truststore.location" => "; export the certificates as PEM, and set ssl_ca_location instead",
+        name if FIXED.split_whitespace().any(|fixed| fixed == name) => "; remove it",
+        _ => "",
+    }
+}
+
 fn checked_properties<'de, D: Deserializer<'de>>(
     settings: D,
 ) -> Result<BTreeMap<String, SecretString>, D::Error> {
     let settings = BTreeMap::<String, SecretString>::deserialize(settings)?;
     let mut secret_key = None;
     for (key, value) in &settings {
-        let refuse = |problem| D::Error::custom(format!("`{key}` {problem}"));
+        let refuse = |problem| D::Error::custom(format!("`{key}` {problem}{}", substitute(key)));
         let name =
             property(key).ok_or_else(|| refuse("cannot be changed, because Brew's guarantees rest on it"))?;
         if name == PARTITIONER && Partitioner::from_property(value.expose_secret()).is_none() {
@@ -175,6 +190,16 @@ impl KafkaOptions {
 
     pub(crate) fn max_extra_clients(&self) -> Option<usize> {
         self.value_of(MAX_EXTRA_CLIENTS)?.parse().ok()
+    }
+
+    /// The settings for redrives and dead letters, whose writers do not know the publisher's codec. Every client reads
+    /// gzip, whereas KafkaJS stops at LZ4. An uncompressed copy could exceed the broker's limit.
+    pub(crate) fn for_copies(&self) -> Self {
+        let mut options = self.clone();
+        if self.value_of("compression.type").is_none() {
+            options.client.insert("compression_type".to_owned(), "gzip".into());
+        }
+        options
     }
 
     /// The librdkafka properties in `kafka.client`, with their values.
@@ -291,6 +316,8 @@ mod tests {
         {
             assert!(checked(key, "1").unwrap_err().to_string().contains(key));
         }
+        assert!(checked("acks", "all").unwrap_err().to_string().contains("remove it"));
+        assert!(checked("sasl.jaas.config", "secret").unwrap_err().to_string().contains("set sasl_username"));
         assert!(checked("sasl_token_command", "'open").unwrap_err().to_string().contains("balanced quotes"));
         assert!(checked("max_extra_clients", "-1").unwrap_err().to_string().contains("from 0 to 255"));
         assert!(checked("partitioner", "random").unwrap_err().to_string().contains("must be murmur2_random"));

@@ -98,7 +98,7 @@ pub async fn redrive_to(
     letters: &[Redrive<'_>],
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
-    let mut options = options.clone();
+    let mut options = options.for_copies();
     let records: Vec<Record<'_>> = letters.iter().map(Redrive::record).collect();
     // Raise the producer's size limit to fit the largest record. This is safe because the original topics have already
     // accepted these records once.
