@@ -74,10 +74,12 @@ fn script(migrations: &[Migration], schema: &str) -> String {
     let prelude = include_str!("../../sql/install_prelude.sql")
         .replace(":is_foreign_table", is_foreign_table)
         .replace(":compare", &quoted(&drift::compare_sql()));
+    let alters_both = migrations.iter().any(|migration| migration.name == "outbox_0031_time_ordered_ids");
+    let locks = if alters_both { include_str!("../../sql/lock_for_upgrade.sql") } else { "" };
     // The repair runs before the migrations, which need the objects of earlier ones. It runs again after them, because
     // it can compare definitions only in the current version.
     let body = format!(
-        "\ndeclare\n    own_schema text := {schema};\n{prelude}loop\n{}\napplied_before := applied;\n{}\n\
+        "\ndeclare\n    own_schema text := {schema};\n{prelude}{locks}loop\n{}\napplied_before := applied;\n{}\n\
          exit when applied = applied_before;\nend loop;\n{RESTORE_SETTINGS}\nend\n",
         repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),

@@ -20,6 +20,7 @@ mod schema;
 mod sequence;
 mod slot;
 mod tls;
+mod upgrade;
 mod wake;
 mod watchdog;
 mod writers;
