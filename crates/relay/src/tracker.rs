@@ -1,13 +1,15 @@
 //! Tracks the results of the publish loop's iterations. These results determine the relay's [`Report`], its readiness
 //! and the delay before a retry.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use events::internal::KafkaError;
 
 use crate::{Config, Report, Turn, TurnError, metrics};
 
+/// A replica that keeps a lane for this long after a takeover is publishing it.
+const TAKEOVER_TRIAL: Duration = Duration::from_mins(1);
 /// A replica that cannot reach Kafka releases the CDC leader lock, or the lock of its lane (a group of shards in
 /// exactly-once delivery). It waits this long before it tries to retake the lock. The other replicas try every second,
 /// so one of them can take over in the meantime.
@@ -18,11 +20,26 @@ pub(crate) struct Tracker<'a> {
     pub(crate) report: Report,
     delays: ExponentialBackoff,
     has_failed: bool,
+    /// An exactly-once lane has its own part of the readiness check, or an idle lane would hide a failing one.
+    lane_part: Option<String>,
+    /// Until then, a lane stays unready although it stands by.
+    lane_doubted_until: Option<Instant>,
 }
 
 impl<'a> Tracker<'a> {
     pub(crate) fn new(setup: &'a Config) -> Self {
-        Self { setup, report: Report::default(), delays: delays(), has_failed: false }
+        Self {
+            setup,
+            report: Report::default(),
+            delays: delays(),
+            has_failed: false,
+            lane_part: None,
+            lane_doubted_until: None,
+        }
+    }
+
+    pub(crate) fn set_lane(&mut self, lane: i16) {
+        self.lane_part = Some(format!("{}, lane {lane}", self.setup.health_part()));
     }
 
     pub(crate) fn succeeded(&mut self, turn: Turn) {
@@ -31,6 +48,10 @@ impl<'a> Tracker<'a> {
         }
         self.report.published += turn.published();
         self.setup.health.ready(self.setup.health_part());
+        // The replica that has taken the lane over may fail in the same way.
+        if turn != Turn::Standby || self.lane_doubted_until.is_some_and(|until| until < Instant::now()) {
+            self.forget_lane();
+        }
         self.reset_delay();
     }
 
@@ -67,8 +88,21 @@ impl<'a> Tracker<'a> {
         self.has_failed = true;
         metrics::failed(&self.setup.source.name, error);
         self.setup.log.failed("relay iteration failed; retrying", &text, fix);
-        self.setup.health.not_ready(self.setup.health_part(), text);
+        let lane_part =
+            self.lane_part.clone().filter(|_| matches!(error, TurnError::Kafka(_) | TurnError::Send { .. }));
+        self.lane_doubted_until = Some(Instant::now() + TAKEOVER_TRIAL);
+        self.setup.health.not_ready(lane_part.unwrap_or_else(|| self.setup.health_part()), text);
         wait
+    }
+
+    fn forget_lane(&self) {
+        self.lane_part.iter().for_each(|part| self.setup.health.forget(part));
+    }
+}
+
+impl Drop for Tracker<'_> {
+    fn drop(&mut self) {
+        self.forget_lane();
     }
 }
 

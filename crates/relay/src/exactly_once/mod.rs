@@ -48,6 +48,10 @@ impl Strategy for ExactlyOnce {
         (room / PROGRESS_BYTES_PER_EVENT).max(1)
     }
 
+    fn lane(&self) -> Option<i16> {
+        Some(self.lane.number)
+    }
+
     async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
         self.owned = false;
         Session::connect(&setup.options.direct_session(&setup.source)).await

@@ -205,6 +205,7 @@ impl<S: Strategy> Worker<S> {
         let poll_min = Duration::from_millis(setup.options.poll_min_ms);
         let poll_max = Duration::from_millis(setup.options.poll_max_ms);
         let mut tracker = Tracker::new(&setup);
+        self.strategy.lane().into_iter().for_each(|lane| tracker.set_lane(lane));
         let mut wake_ups = setup.wake.subscribe();
         let mut poll_interval = poll_min;
         let mut woken_at: Option<Instant> = None;

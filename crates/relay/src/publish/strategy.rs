@@ -64,6 +64,10 @@ pub(crate) trait Strategy {
         usize::MAX
     }
 
+    fn lane(&self) -> Option<i16> {
+        None
+    }
+
     /// Waits until this worker is needed for another iteration. Returns false to stop this worker.
     async fn wait_until_needed(&mut self) -> bool {
         true
