@@ -9,6 +9,7 @@ pub use crate::{
     append::{Appended, append_with_spans},
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
+    bridge::review::{Remarks, review_mapping},
     cdc::mode::stays_polling,
     connection::{
         allow_silence, connect_as, connect_for_command, connect_for_relay, connect_with_check_interval,

@@ -35,6 +35,8 @@ const OWNS_INBOX: &str = "
                     where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
            or exists (select from pg_proc where oid = to_regproc('inbox_accept') and pg_has_role(proowner, 'usage'))";
 
+const ANY_TABLE: &str =
+    "`outbox-publisher bridge` can publish from a table of any name and shape; see its --help";
 const SECOND_OUTBOX_FIX: &str = "To create a second outbox, omit --no-second-outbox, or \
     set migration.allowSecondOutbox in the Helm chart";
 
@@ -224,7 +226,9 @@ async fn migrate_source(
         };
         match found {
             Table::Unsuitable(mut differences) => {
-                differences.extend(internal::guesses(&client).await?.iter().map(suggest));
+                let guesses = internal::guesses(&mut client).await?;
+                differences.extend(guesses.iter().map(suggest));
+                differences.extend(guesses.is_empty().then(|| ANY_TABLE.to_owned()));
                 return Ok(Some(format!(
                     "the table outbox cannot be adopted:\n  {}",
                     differences.join("\n  ")

@@ -1,7 +1,8 @@
-//! Guesses a bridge's mapping from a table's column names.
+//! Guesses a bridge's mapping from a table's columns and rows.
 
 use tokio_postgres::Client;
 
+use super::review::{JSON_HEADERS, Review, Text};
 use crate::Error;
 
 /// A row of `suggest.sql`.
@@ -10,14 +11,53 @@ pub struct Guess {
     pub arguments: Vec<String>,
     /// One of these columns may mean that a row must not be sent.
     pub unused_columns: Vec<String>,
+    table: String,
+    payload: String,
+}
+
+impl Guess {
+    /// Corrects the guess for what a text column holds. It never casts to JSON, which could fail a writer.
+    async fn follow_rows(&mut self, client: &mut Client) -> Result<(), Error> {
+        let review = Review::of(client, &self.table, &self.payload, "true").await?;
+        match review.text(client, &self.table).await? {
+            Text::ObjectIds => self.change("--payload", |payload| format!("lo_get({payload}::oid)")),
+            Text::Json if self.arguments.iter().any(|word| word == "--headers") => {
+                self.change("--headers", |own| {
+                    format!("{JSON_HEADERS} || coalesce(nullif({own}::jsonb, 'null'), '{{}}')")
+                });
+            }
+            Text::Json => self.arguments.extend(["--headers", JSON_HEADERS].map(str::to_owned)),
+            Text::Other => {}
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, flag: &str, new_value: impl Fn(&str) -> String) {
+        for pair in self.arguments.chunks_exact_mut(2).filter(|pair| pair[0] == flag) {
+            pair[1] = new_value(&pair[1]);
+        }
+    }
 }
 
 /// Returns a guess for each table that looks like an outbox.
-pub async fn guesses(client: &Client) -> Result<Vec<Guess>, Error> {
+pub async fn guesses(client: &mut Client) -> Result<Vec<Guess>, Error> {
+    let mut guesses = from_catalogs(client).await?;
+    for guess in &mut guesses {
+        guess.follow_rows(client).await?;
+    }
+    Ok(guesses)
+}
+
+pub(super) async fn from_catalogs(client: &Client) -> Result<Vec<Guess>, Error> {
     let rows = client.query_typed(include_str!("../../sql/bridge/suggest.sql"), &[]).await?;
     rows.iter()
         .map(|row| {
-            Ok(Guess { arguments: row.try_get("arguments")?, unused_columns: row.try_get("unused_columns")? })
+            Ok(Guess {
+                arguments: row.try_get("arguments")?,
+                unused_columns: row.try_get("unused_columns")?,
+                table: row.try_get("source")?,
+                payload: row.try_get("payload")?,
+            })
         })
         .collect()
 }

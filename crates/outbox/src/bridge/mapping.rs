@@ -2,7 +2,7 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use super::{Bridge, Error, script::set_local_sql};
+use super::{Bridge, Error, review::sends_object_id, script::set_local_sql};
 
 /// Why `--pending` must not read the current time.
 pub(super) const READS_CLOCK: &str = "depends on the current time, but the trigger evaluates it only once, at commit; \
@@ -115,6 +115,10 @@ impl Mapping {
             payload_type = statement.columns().first().map_or(Type::UNKNOWN, |column| column.type_().clone());
         }
         tx.rollback().await?;
+
+        if payload_type == Type::OID {
+            return Err(Error::Unsuitable(sends_object_id(&self.payload)));
+        }
         Ok(payload_type)
     }
 }

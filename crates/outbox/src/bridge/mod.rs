@@ -18,6 +18,7 @@ mod definition;
 pub(crate) mod guess;
 mod mapping;
 pub(crate) mod repair;
+pub(crate) mod review;
 mod script;
 mod status;
 

@@ -7,8 +7,9 @@ use tokio_postgres::Client;
 use super::{
     Bridge, Error, Installed, Mapping, Status,
     definition::{Definition, Payload},
+    review::Review,
     script::Purpose,
-    status::{self, count_pending, repair_command},
+    status::{self, CORRECT_PENDING, count_pending, repair_command},
 };
 use crate::install::drift::{Drift, Part};
 
@@ -96,7 +97,7 @@ pub async fn reinstall(client: &mut Client, mut bridge: Bridge) -> Result<Reinst
 }
 
 /// Reports the rows that stay pending in the source table of a working bridge. The trigger applies `--done` before a
-/// row is committed, so no other session should see a pending row.
+/// row is committed, so no other session should see a pending row. Also warns if a new row would not be pending.
 ///
 /// # Errors
 /// Returns an error if a query fails, or if counting takes more than five seconds.
@@ -105,6 +106,14 @@ pub async fn pending_source_rows(
     bridge: &Status,
 ) -> Result<Option<Drift>, crate::Error> {
     let rows = count_pending(client, &bridge.function, COUNT_TIMEOUT).await?;
+    if let (0, Some(mapping)) = (rows, &bridge.mapping) {
+        let review = Review::of(client, &bridge.table, &mapping.payload, mapping.pending()).await?;
+        let warning = |found| Drift {
+            is_harmless: true,
+            ..Drift::new(Part::Bridge, &bridge.table, format!("may lose rows: {found}"), CORRECT_PENDING)
+        };
+        return Ok(review.unpublished_rows().map(warning));
+    }
     Ok((rows > 0).then(|| {
         let fix = format!(
             "mark those that were already sent as done; to publish the others, after any newer events of their keys, \

@@ -10,8 +10,10 @@ use tokio_postgres::{
 };
 
 use super::{
+    Mapping,
     definition::Definition,
     mapping::READS_CLOCK,
+    review::{Review, sends_object_id},
     script::{self, Purpose},
 };
 use crate::{
@@ -24,6 +26,9 @@ use crate::{
 
 const BRIDGE_AGAIN: &str =
     "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove";
+
+pub(super) const CORRECT_PENDING: &str = "run `outbox-publisher bridge` again with another --pending, and then with \
+    --repair; if the writers set that column, drop its default instead";
 
 const HAS_OTHER_OWNER: &str = "the table has a new owner, but the trigger still runs as the old one";
 const CANNOT_APPEND: &str = "its owner lacks privileges on the outbox, so writers fail at commit";
@@ -58,6 +63,8 @@ pub struct Status {
     pub(crate) fix: String,
     #[serde(skip)]
     pub(super) function: String,
+    #[serde(skip)]
+    pub(super) mapping: Option<Mapping>,
 }
 
 /// Something that is wrong with a bridge.
@@ -87,8 +94,8 @@ pub(super) struct Found {
     row: Row,
 }
 
-/// Lists the bridges of the outbox, and checks each one's functions, trigger, privileges and columns. Reads only the
-/// system catalogs.
+/// Lists the bridges of the outbox, and checks each one's functions, trigger, privileges and columns. Never reads
+/// a source table.
 ///
 /// # Errors
 /// Returns an error if a query fails.
@@ -100,6 +107,7 @@ pub async fn bridges(client: &Client) -> Result<Vec<Status>, Error> {
         statuses.push(Status {
             table: found.table(),
             function: found.function(),
+            mapping: found.definition.as_ref().map(|definition| definition.mapping.clone()),
             fix: problem.as_ref().map(|problem| problem.fix.clone()).unwrap_or_default(),
             problem: problem.map(|problem| problem.found),
         });
@@ -168,7 +176,23 @@ impl Found {
             let fix = "run `outbox-publisher bridge` again with a --pending that does not read the time";
             return Ok(Some(Problem::new(format!("its --pending {READS_CLOCK}"), fix)));
         }
-        Ok(self.problem_for_migrate()?.map(|found| Problem::new(found, MIGRATE)))
+        if let Some(found) = self.problem_for_migrate()? {
+            return Ok(Some(Problem::new(found, MIGRATE)));
+        }
+        self.problem_of_mapping(client).await
+    }
+
+    async fn problem_of_mapping(&self, client: &Client) -> Result<Option<Problem>, Error> {
+        let Some(Definition { table, mapping, .. }) = &self.definition else { return Ok(None) };
+        let review = Review::of(client, table, &mapping.payload, mapping.pending()).await?;
+        if let Some(column) = &review.object_column {
+            return Ok(Some(Problem::new(format!("its {}", sends_object_id(column)), BRIDGE_AGAIN)));
+        }
+
+        // Any event suggests that the writers override the default.
+        let Some(found) = review.unpublished_rows() else { return Ok(None) };
+        let has_events = !client.query_typed("select from outbox limit 1", &[]).await?.is_empty();
+        Ok((!has_events).then(|| Problem::new(found, CORRECT_PENDING)))
     }
 
     /// Returns a problem that `migrate` must not repair, because the mapping no longer fits or events may be lost.
@@ -251,7 +275,7 @@ impl Found {
     /// Without `--done`, nothing tells which rows the trigger has missed.
     fn loss(&self) -> &'static str {
         match self.definition.as_ref().is_some_and(|found| found.mapping.done.is_some()) {
-            true => "",
+            true => "; a repair publishes the rows that are still pending",
             false => "; the rows that it has missed cannot be recovered, unless you insert them again",
         }
     }
@@ -346,5 +370,5 @@ pub(super) async fn count_pending(
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn suggestions(client: &Client) -> Result<Vec<Vec<String>>, Error> {
-    Ok(super::guess::guesses(client).await?.into_iter().map(|guess| guess.arguments).collect())
+    Ok(super::guess::from_catalogs(client).await?.into_iter().map(|guess| guess.arguments).collect())
 }

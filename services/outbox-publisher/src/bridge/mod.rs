@@ -10,13 +10,13 @@ use std::path::PathBuf;
 
 use outbox::{
     bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample},
-    internal::{Reinstalled, connector::captured_tables, own_schema, reinstall},
+    internal::{Reinstalled, Remarks, connector::captured_tables, own_schema, reinstall, review_mapping},
 };
 
 use crate::{
     connector::{Refusal, options::Connector, router_options::RouterOptions},
     migrate::{new_outbox_name, warn_of_hidden_tables},
-    output::print_line,
+    output::{print_line, print_progress},
     settings::{Settings, SourceSettings},
 };
 
@@ -128,6 +128,9 @@ pub enum BridgeError {
     /// The mapping fails for every row that was tried.
     #[error("the mapping parks every sampled row: {0}")]
     ParksEveryRow(String),
+    /// A dry run has found that the table's new rows, or their content, would not be published.
+    #[error("{0}")]
+    Objection(String),
 }
 
 impl From<Refusal> for BridgeError {
@@ -197,6 +200,16 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         }
         None => options.expressions.clone().into(),
     };
+    let Remarks { objections, hints } = review_mapping(&mut client, bridge.table(), &mapping).await?;
+    // A connector's records must keep their headers.
+    hints
+        .iter()
+        .filter(|_| connector.is_none())
+        .for_each(|hint| print_progress(format_args!("hint: {hint}")));
+    if !options.dry_run {
+        objections.iter().for_each(|objection| print_progress(format_args!("warning: {objection}")));
+    }
+
     if options.sql {
         print_line(bridge.sql(&mut client, &mapping).await?);
         if let Some(connector) = &connector {
@@ -216,7 +229,13 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     let parks_all = causes.and_then(|causes| Some(BridgeError::ParksEveryRow(causes.first()?.to_string())));
     if options.dry_run {
         print_samples(bridge.table(), &samples);
-        return parks_all.map_or(Ok(()), Err);
+        if let (Some(pending), []) = (&mapping.pending, samples.as_slice()) {
+            print_line(format_args!(
+                "no row is pending now; check that the writers' new rows have {pending}"
+            ));
+        }
+        let objection = (!objections.is_empty()).then(|| BridgeError::Objection(objections.join("; ")));
+        return parks_all.or(objection).map_or(Ok(()), Err);
     }
     parks_all.iter().for_each(|problem| print_line(format_args!("warning: {problem}")));
 
