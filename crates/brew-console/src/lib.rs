@@ -33,7 +33,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use auth::Quota;
 use axum_server::{Handle, tls_rustls::RustlsConfig};
-use operations::Databases;
+use operations::{Databases, internal::Advisor};
 use tokio::{
     net::TcpListener,
     sync::{Semaphore, watch},
@@ -69,7 +69,9 @@ pub async fn serve_with_config(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let databases = options.databases.clone();
-    serve_changing(options, watch::channel(Arc::new(databases)).1, publisher_config, listener, shutdown).await
+    let advisor =
+        Advisor { config: publisher_config, sources: databases.all().to_vec(), ..Advisor::default() };
+    serve_changing(options, watch::channel(Arc::new(databases)).1, advisor, listener, shutdown).await
 }
 
 /// `databases` replaces `options.databases`, so that the console follows tenants that come and go.
@@ -77,14 +79,14 @@ pub async fn serve_with_config(
 pub async fn serve_changing(
     options: Options,
     databases: watch::Receiver<Arc<Databases>>,
-    publisher_config: Option<PathBuf>,
+    advisor: Advisor,
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     options.access.validate()?;
     let tls = options.access.guard.tls().map(RustlsConfig::from_config);
     let console = Arc::new(state::Console {
-        monitor: monitor::Monitor::new(databases),
+        monitor: monitor::Monitor::new(databases, advisor),
         checks: Default::default(),
         live_pool: Default::default(),
         options,
@@ -115,6 +117,6 @@ pub async fn serve_changing(
     tokio::select! {
         served = async { tokio::try_join!(serve, stop) } => Ok(served.map(drop)?),
         never = monitor.run(options) => match never {},
-        never = checks.run(options, monitor, publisher_config.as_deref()) => match never {},
+        never = checks.run(options, monitor, monitor.advisor.config.as_deref()) => match never {},
     }
 }

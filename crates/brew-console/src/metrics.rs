@@ -45,7 +45,8 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
             set(catalogue::GROUP_MEMBERS, &[name], consumer.members.len() as f64)?;
             set(catalogue::GROUP_STOPPED, &[name], consumer.is_stopped.into())?;
         }
-        let is_unchecked = consumer.is_refused || consumer.unchecked_reason().is_some();
+        let is_unchecked =
+            consumer.is_refused || consumer.doubt.is_some() || consumer.unchecked_reason().is_some();
         set(catalogue::GROUP_UNCHECKED, &[name], is_unchecked.into())?;
         if let Some(count) = consumer.known_missing() {
             set(catalogue::GROUP_MISSING, &[name], count as f64)?;

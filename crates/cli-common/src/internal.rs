@@ -39,3 +39,6 @@ fn jdbc_url(database: &ConnectionString) -> Option<String> {
     }
     Some(format!("jdbc:{url}"))
 }
+
+/// The default of `--profile`.
+pub const DEFAULT_PROFILE: &str = "lab";

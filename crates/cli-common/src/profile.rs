@@ -8,12 +8,14 @@ use messaging::KafkaOptions;
 use operations::shop::{DATABASES, Servers};
 use serde::de::DeserializeOwned;
 
+use crate::internal::DEFAULT_PROFILE;
+
 /// Selects a profile, which is a named local environment with its own Postgres and Kafka. Several profiles can run at
 /// the same time.
 #[derive(clap::Args, Clone)]
 pub struct Profile {
     /// Name of the local environment. Each profile has its own Postgres and Kafka.
-    #[arg(long, default_value = "lab")]
+    #[arg(long, default_value = DEFAULT_PROFILE)]
     pub profile: String,
     /// Turn off fsync and other durability settings, for tests.
     #[arg(long, hide = true)]

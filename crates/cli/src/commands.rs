@@ -141,8 +141,8 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
 
     match parse().command {
         Command::Dev(args) => dev::run(args).await,
-        Command::Migrate(args) => publisher::run("migrate", args),
-        Command::Doctor(args) => publisher::run("doctor", args),
+        Command::Migrate(args) => publisher::run("migrate", args).await,
+        Command::Doctor(args) => publisher::run("doctor", args).await,
         Command::Status(args) => status::run(args).await,
         Command::Order(args) => shop::order::run(args).await,
         Command::Stock(args) => shop::stock::run(args).await,

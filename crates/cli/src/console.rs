@@ -89,12 +89,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         .await
         .with_context(|| format!("cannot listen on {} (--listen)", args.listen))?;
     note(format_args!("the console is at {scheme}://{}", listener.local_addr()?));
-    let config = args.selector.target().config.clone();
+    let advisor = args.selector.advisor().await;
     let shutdown = runtime::shutdown_within(true, SHUTDOWN_GRACE)?;
     let databases = watch::Sender::new(Arc::new(options.databases.clone()));
     let is_shop = options.databases.is_shop();
     tokio::select! {
-        served = brew_console::serve_changing(options, databases.subscribe(), config, listener, shutdown) => served?,
+        served = brew_console::serve_changing(options, databases.subscribe(), advisor, listener, shutdown) => served?,
         never = follow_tenants(&args.selector, &databases), if !is_shop => match never {},
     }
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;

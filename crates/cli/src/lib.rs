@@ -8,6 +8,7 @@ mod dlq;
 mod end_offsets;
 mod force;
 mod inbox;
+mod offer;
 mod outbox;
 mod publisher;
 mod selector;

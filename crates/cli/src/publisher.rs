@@ -2,7 +2,8 @@
 
 use std::{
     os::unix::process::CommandExt,
-    process::{Command, ExitCode},
+    path::PathBuf,
+    process::{Command, ExitCode, Stdio},
 };
 
 use anyhow::{Context, ensure};
@@ -10,6 +11,11 @@ use clap::Parser;
 use cli_common::output::line;
 use database::internal::url_from_environment;
 use local_dev::internal::{dev::Running, service_command};
+use operations::{
+    Database,
+    internal::{Advisor, url_word},
+};
+use outbox::internal::shell_word;
 
 use crate::selector::{OUTBOX_URL, Selector, announce_change, refuse_fallback, require_among};
 
@@ -17,7 +23,27 @@ const URL_HELP: &str = "Options:
       --url <URL>
           URL of the database. The default is DATABASE_URL, BREW_OUTBOX_URL, or a `brewctl dev` that runs in this folder
 
+      --source <SOURCE>
+          Use the database of this service of the shop
+
+      --profile <PROFILE>
+          Name of the local environment that has the shop
+
 ";
+
+/// The subcommands of `brewctl` that `doctor` advises, and that need the outbox's database.
+const COMMANDS_IN_FIXES: [&str; 10] = [
+    "migrate",
+    "dlq list",
+    "outbox accept-gap",
+    "outbox explain",
+    "outbox mode",
+    "outbox parked",
+    "outbox redrive",
+    "outbox rename",
+    "outbox resume",
+    "outbox verify",
+];
 
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
@@ -25,7 +51,7 @@ pub(crate) struct Args {
     /// Print help
     #[arg(short, action = clap::ArgAction::HelpShort)]
     help: Option<bool>,
-    /// --url, --config, and the options of outbox-publisher's command, which --help lists.
+    /// --url, --config, --source, --profile, and the options of outbox-publisher's command, which --help lists.
     #[arg(allow_hyphen_values = true)]
     options: Vec<String>,
 }
@@ -37,11 +63,12 @@ struct OwnOptions {
     selector: Selector,
 }
 
-/// Removes `--url` and `--config` from `options`. clap cannot pick known options from among unknown ones.
+/// Removes the selector's options from `options`. clap cannot pick known options from among unknown ones.
 fn take_selector(options: &mut Vec<String>) -> Selector {
     let mut is_value = false;
     let own = options.extract_if(.., |word| {
-        let is_option = matches!(word.split('=').next(), Some("--url" | "--config"));
+        let is_option =
+            matches!(word.split('=').next(), Some("--url" | "--config" | "--source" | "--profile"));
         std::mem::replace(&mut is_value, is_option && !word.contains('=')) || is_option
     });
     OwnOptions::parse_from(own).selector
@@ -60,14 +87,22 @@ fn print_help(name: &str) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Replaces this process, unless it prints the help.
-pub(crate) fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::Result<ExitCode> {
+/// Replaces this process, unless it has to change the output.
+pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::Result<ExitCode> {
     if options.iter().any(|option| option == "--help") {
         return print_help(name);
     }
 
     let is_change = name == "migrate" && options.iter().all(|option| option != "--sql");
-    let Selector { mut target, url, .. } = take_selector(&mut options);
+    let prints_fixes = name == "doctor" && options.iter().all(|option| option != "--json");
+    let selector = take_selector(&mut options);
+    let mut selection = Selection::of(&selector.target.advisor());
+    let mut source = None;
+    if selector.source.is_some() {
+        source = Some(selector.databases(None).await?);
+    }
+
+    let Selector { mut target, mut url, .. } = selector;
     let has_file = target.config.is_some();
     let has_connector = options.iter().any(|option| option.starts_with("--debezium"));
     target.config = target.config.or_else(|| std::env::var_os("BREW_CONFIG").map(Into::into));
@@ -77,6 +112,16 @@ pub(crate) fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::Result<
     command.args(options).envs(target.config.iter().map(|file| ("BREW_CONFIG", file)));
 
     if target.uses_default_source()? {
+        if let Some(databases) = &source
+            && let [database] = databases.all()
+        {
+            selection.select(database, &format!("--source {}", shell_word(&database.name)));
+            url = Some(database.url.clone());
+            command.envs(target.kafka_for(databases).map(|kafka| ("KAFKA_BROKERS", kafka.brokers)));
+        } else if let Some(database) = url.as_deref().and_then(|url| Database::at(url).ok()) {
+            selection.select(&database, &format!("--url {}", url_word(&database)));
+        }
+
         let dev = if target.config.is_some() || has_connector { Running::default() } else { Running::find() };
         let mut url = if url.is_some() { url } else { url_from_variables()? };
         if url.is_none()
@@ -98,11 +143,55 @@ pub(crate) fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::Result<
             url.is_none(),
             "both --url and the publisher's sources select a database; remove one of them"
         );
+        ensure!(
+            source.is_none() || !is_change,
+            "migrate changes all of the publisher's sources; remove --source"
+        );
         if !has_file && let Some(url) = url_from_variables()? {
             target.require_configured(&url, "DATABASE_URL and the publisher's sources")?;
         }
     }
-    Err(command.exec()).context("failed to start outbox-publisher")
+
+    if !prints_fixes || selection.options.is_empty() {
+        return Err(command.exec()).context("failed to start outbox-publisher");
+    }
+    let output = command.stderr(Stdio::inherit()).output().context("failed to start outbox-publisher")?;
+    line(selection.insert_into(String::from_utf8_lossy(&output.stdout).trim_end()));
+    Ok(output.status.code().map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)))
+}
+
+/// What the commands in `doctor`'s fixes need in order to select the same database. The publisher cannot know that,
+/// because it gets its database in variables.
+struct Selection {
+    /// For `brewctl`.
+    options: String,
+    /// For `outbox-publisher`.
+    variables: String,
+}
+
+impl Selection {
+    fn of(advisor: &Advisor) -> Self {
+        let variable = |file: &PathBuf| format!("BREW_CONFIG={} ", shell_word(&file.to_string_lossy()));
+        Self { options: advisor.shared(), variables: advisor.config.iter().map(variable).collect() }
+    }
+
+    fn select(&mut self, database: &Database, option: &str) {
+        self.options += &format!(" {option}");
+        self.variables += &format!("DATABASE_URL={} ", url_word(database));
+    }
+
+    fn insert_into(&self, report: &str) -> String {
+        let Self { options, variables } = self;
+        let mut report = report.replace("outbox-publisher migrate", "brewctl migrate");
+        for name in COMMANDS_IN_FIXES {
+            report = report.replace(&format!("brewctl {name}"), &format!("brewctl {name}{options}"));
+        }
+        for name in ["bridge", "setup-cdc"] {
+            report = report
+                .replace(&format!("outbox-publisher {name}"), &format!("{variables}outbox-publisher {name}"));
+        }
+        report
+    }
 }
 
 /// outbox-publisher reads one variable, and `brewctl outbox` prefers the other, so they must agree.

@@ -6,7 +6,7 @@ use database::{
     ConnectionString,
     internal::{is_same_database, url_from_environment},
 };
-use operations::{Database, Databases};
+use operations::{Database, Databases, internal::Advisor};
 
 use crate::target::{Target, is_same_server, own_databases};
 
@@ -31,7 +31,7 @@ impl Selector {
     /// Returns the databases of `--url` or `--source`, or else those at `default_url`, or else all known ones.
     pub(crate) async fn databases(&self, default_url: Option<String>) -> anyhow::Result<Databases> {
         if let Some(source) = &self.source {
-            let known = self.target.databases().await?;
+            let known = self.sources().await?;
             return Ok(Databases::Own(vec![known.select(Some(source), "--source")?]));
         }
 
@@ -39,6 +39,24 @@ impl Selector {
             Some(url) => own_databases([Database::at(&url).context("--url")?]).await,
             None => self.target.databases().await,
         }
+    }
+
+    async fn sources(&self) -> anyhow::Result<Databases> {
+        with_added_services(self.target.databases().await?)
+    }
+
+    /// Finds out how an advised command can select the databases of this one.
+    pub(crate) async fn advisor(&self) -> Advisor {
+        let mut advisor = self.target.advisor();
+        // After a failure, the advice has the URL instead.
+        if (self.url.is_none() || self.target.config.is_some())
+            && let Ok(sources) = self.sources().await
+        {
+            let has_rival = [OUTBOX_URL, INBOX_URL].iter().any(|name| std::env::var_os(name).is_some());
+            advisor.has_default = sources.all().len() == 1 && !has_rival;
+            advisor.sources = sources.all().to_vec();
+        }
+        advisor
     }
 
     /// Returns the database that holds the inbox of `consumer`.

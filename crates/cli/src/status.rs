@@ -19,8 +19,10 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let databases = monitored_databases(&args.selector).await?;
     let kafka = args.selector.target().kafka_for(&databases)?;
+    let advisor = args.selector.advisor().await;
     let report =
-        check_once(&databases, &kafka, || note("waiting to see whether the backlogs move ...")).await;
+        check_once(&databases, &kafka, &advisor, || note("waiting to see whether the backlogs move ..."))
+            .await;
 
     if args.json {
         line(serde_json::to_string_pretty(&report)?);

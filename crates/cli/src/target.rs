@@ -4,7 +4,10 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow};
-use cli_common::profile::{Addresses, Profile, shop_servers};
+use cli_common::{
+    internal::DEFAULT_PROFILE,
+    profile::{Addresses, Profile, shop_servers},
+};
 use config::{Config, Environment, File, FileFormat};
 use database::{ConnectionString, internal::url_from_environment};
 use futures::future::join_all;
@@ -12,6 +15,7 @@ use local_dev::internal::dev::Running;
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
+    internal::Advisor,
     shop::{DATABASES, SERVICES, Servers},
 };
 use outbox::shared::outbox_outside_search_path;
@@ -197,6 +201,12 @@ impl Target {
         own_databases(all).await
     }
 
+    /// An advisor that knows no sources, and therefore selects each database by its URL.
+    pub(crate) fn advisor(&self) -> Advisor {
+        let profile = Some(self.profile.profile.clone()).filter(|name| name != DEFAULT_PROFILE);
+        Advisor { config: self.config.clone(), profile, ..Advisor::default() }
+    }
+
     fn configured_databases(&self) -> anyhow::Result<Vec<Database>> {
         let settings = self.settings()?;
         let sources = settings.source_databases()?;
@@ -287,7 +297,14 @@ impl Target {
     pub(crate) fn kafka_for(&self, databases: &Databases) -> anyhow::Result<KafkaOptions> {
         let dev = Running::find();
         let is_dev = databases.all().first().is_some_and(|database| Some(&database.url) == dev.url.as_ref());
-        self.kafka_or(databases.is_shop(), dev.brokers.filter(|_| is_dev))
+
+        // `--source` selects one of the shop's databases alone.
+        let shop_url =
+            Addresses::find(&self.profile)?.and_then(|addresses| addresses.postgres).unwrap_or_default();
+        let is_service =
+            |one: &Database| SERVICES.contains(&one.name.as_str()) && is_same_server(&one.url, &shop_url);
+        let is_shop = databases.is_shop() || databases.all().iter().any(is_service);
+        self.kafka_or(is_shop, dev.brokers.filter(|_| is_dev))
     }
 
     fn kafka_or(&self, for_shop: bool, fallback: Option<String>) -> anyhow::Result<KafkaOptions> {

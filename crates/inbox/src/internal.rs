@@ -1,6 +1,6 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use database::internal::with_incarnation;
 
@@ -34,6 +34,16 @@ pub const NO_ID_IN_REASON: &str = "; no inbox id";
 #[must_use]
 pub fn reason_ending(id: Option<uuid::Uuid>) -> String {
     id.map_or(NO_ID_IN_REASON.to_owned(), |id| format!("{ID_IN_REASON}{id}"))
+}
+
+/// Joins the gaps that have the same cause. Each has the form `POSITION: CAUSE`.
+#[must_use]
+pub fn merge_gaps(gaps: &[String]) -> Vec<String> {
+    let mut positions = BTreeMap::<&str, Vec<&str>>::new();
+    for (position, cause) in gaps.iter().map(|gap| gap.split_once(": ").unwrap_or((gap, ""))) {
+        positions.entry(cause).or_default().push(position);
+    }
+    positions.iter().map(|(cause, positions)| format!("{}: {cause}", positions.join(" and "))).collect()
 }
 
 /// A query whose result changes whenever the inbox may have lost rows.

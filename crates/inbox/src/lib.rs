@@ -183,6 +183,7 @@ pub fn migrations() -> Vec<Migration> {
         ),
         migration!("inbox", "0010_pruning_problem"),
         migration!("inbox", "0011_watches"),
+        migration!("inbox", "0012_advice"),
     ]
     .map(repeatable)
     .into()

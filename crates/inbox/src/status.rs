@@ -25,6 +25,8 @@ pub struct ConsumerStatus {
     pub held_offsets: Vec<String>,
     /// Why the consumer's last attempt to prune its ids failed, and the fix.
     pub pruning_problem: Option<String>,
+    /// Why a receiver has not been ready within the last minute.
+    pub receiver_problem: Option<String>,
     /// The keys that are held by dead letters of a Rust consumer or of a 1.2.0 receiver.
     pub keys_behind_dead_letters: i64,
     /// The waiting events that need an operator.
@@ -102,6 +104,7 @@ pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Err
         gaps: row.try_get("gaps")?,
         held_offsets: row.try_get("held_offsets")?,
         pruning_problem: row.try_get("pruning_problem")?,
+        receiver_problem: row.try_get("receiver_problem")?,
         keys_behind_dead_letters: row.try_get("keys_behind_dead_letters")?,
         with_dead_letter: row.try_get("with_dead_letter")?,
         parked: row.try_get("parked")?,

@@ -7,12 +7,12 @@ use serde::Serialize;
 use tokio_postgres::{Client, Error, Row, types::Type};
 use uuid::Uuid;
 
-use crate::session::Session;
+use crate::{internal::merge_gaps, session::Session};
 
 /// A check is overdue after twice its delay plus this time. A restarted console needs one delay to resume.
 const GRACE: Duration = Duration::from_secs(30);
 /// `inbox_prune` warns if it is to delete younger ids.
-const YOUNGEST_PRUNED: Duration = Duration::from_hours(24);
+pub const YOUNGEST_PRUNED: Duration = Duration::from_hours(24);
 
 const IS_READABLE: &str = "
     select bool_and(has_table_privilege(to_regclass(name), 'select') is true)
@@ -24,8 +24,9 @@ static MISSING: LazyLock<String> = LazyLock::new(|| {
         "select * from inbox_missing m where consumer = $1 and :is_missing order by topic, partition, record_offset",
     )
 });
-static FORGET_RESOLVED: LazyLock<String> =
-    LazyLock::new(|| expand("delete from inbox_missing m where consumer = $1 and not (:is_missing)"));
+static RESOLVED: LazyLock<String> = LazyLock::new(|| {
+    expand("select event_id from inbox_missing m where consumer = $1 and not (:is_missing)")
+});
 
 fn expand(sql: &str) -> String {
     sql.replace(":is_missing", include_str!("../sql/is_missing.sql"))
@@ -44,6 +45,8 @@ pub struct Registration {
     pub id_header: String,
     /// The event types that the consumer skips without storing their ids.
     pub ignored_types: Vec<String>,
+    /// The topics that the group reads without the inbox.
+    pub ignored_topics: Vec<String>,
     /// A record is compared this long after the group has passed it.
     #[serde(skip)]
     pub delay: Duration,
@@ -60,6 +63,8 @@ pub struct Watch {
     pub missing_for: Duration,
     /// Describes the records that could not be judged, until an operator accepts them.
     pub gaps: Vec<String>,
+    /// Whether the check waits for records from before the registration, which the group may never read.
+    pub has_unread_start: bool,
     problem: Option<String>,
     was_checked: bool,
     /// How far the check is behind the group, or the age of a registration that was never checked.
@@ -85,7 +90,7 @@ impl Watch {
 
         if !self.gaps.is_empty() {
             return unchecked(
-                self.gaps.join("; "),
+                merge_gaps(&self.gaps).join("; "),
                 format!("brewctl inbox accept-gap --of {consumer} --why REASON"),
             );
         }
@@ -97,11 +102,17 @@ impl Watch {
                 format!("no console has checked it yet; the first check takes {} s", delay.as_secs());
             return unchecked(reason, "brewctl console".to_owned());
         }
-        if self.age > 2 * *delay + GRACE {
+        if self.needs_console() {
             let reason = format!("its check is {seconds} s behind, so the console is stopped or catching up");
             return unchecked(reason, "brewctl console".to_owned());
         }
         None
+    }
+
+    /// Whether no console has checked the watch on time.
+    #[must_use]
+    pub fn needs_console(&self) -> bool {
+        !self.was_checked || self.age > 2 * self.registration.delay + GRACE
     }
 
     /// Whether the check is so far behind that the inbox may have pruned the ids of records after the cursors.
@@ -121,6 +132,7 @@ impl Watch {
             topics: row.try_get("topics")?,
             id_header: row.try_get("id_header")?,
             ignored_types: row.try_get("ignored_types")?,
+            ignored_topics: row.try_get("ignored_topics")?,
             delay: Duration::from_millis(row.try_get::<_, i64>("delay_ms")?.unsigned_abs()),
         };
 
@@ -129,6 +141,7 @@ impl Watch {
             missing: row.try_get::<_, i64>("missing")? as usize,
             missing_for: duration("missing_seconds")?,
             gaps: row.try_get("gaps")?,
+            has_unread_start: row.try_get("has_unread_start")?,
             problem: row.try_get("problem")?,
             was_checked: row.try_get("was_checked")?,
             age: duration("age_seconds")?,
@@ -190,7 +203,13 @@ pub async fn missing_events(session: Session<'_>) -> Result<Vec<MissingEvent>, E
     session.query(&MISSING, &[]).await?.iter().map(read).collect()
 }
 
-/// Deletes the rows of events that are in the inbox now. They would count again once their ids are pruned.
-pub async fn forget_resolved(session: Session<'_>) -> Result<(), Error> {
-    session.query(&FORGET_RESOLVED, &[]).await.map(drop)
+/// Returns the ids of the skipped events that are in the inbox now.
+pub async fn resolved_events(session: Session<'_>) -> Result<Vec<Uuid>, Error> {
+    session.query(&RESOLVED, &[]).await?.iter().map(|row| row.try_get("event_id")).collect()
+}
+
+/// Deletes the rows of resolved events. They would count again once their ids are pruned.
+pub async fn forget(session: Session<'_>, events: &[Uuid]) -> Result<(), Error> {
+    let sql = "delete from inbox_missing where consumer = $1 and event_id = any ($2)";
+    session.query(sql, &[(&events, Type::UUID_ARRAY)]).await.map(drop)
 }

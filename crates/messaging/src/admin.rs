@@ -193,7 +193,11 @@ pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMa
 /// # Errors
 /// Returns the same errors as [`topics`].
 pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<usize, Error> {
-    Ok(metadata(options, None, timeout).await?.brokers().len())
+    Ok(broker_ids(options, timeout).await?.len())
+}
+
+pub(crate) async fn broker_ids(options: &KafkaOptions, timeout: Duration) -> Result<Vec<i32>, Error> {
+    Ok(metadata(options, None, timeout).await?.brokers().iter().map(|broker| broker.id()).collect())
 }
 
 /// Whether the Kafka ACLs deny this client access to `topic`. [`topics`] cannot show that, because the broker silently

@@ -192,14 +192,18 @@ impl Group {
     /// The client id and host of each member of the group `name`. The list is empty during a rebalance.
     #[doc(hidden)]
     pub async fn members(&self, name: &str) -> Result<Vec<String>, Error> {
+        let group = self.description(name).await?;
+        Ok(if group.is_stable { group.members } else { Vec::new() })
+    }
+
+    #[doc(hidden)]
+    pub async fn description(&self, name: &str) -> Result<GroupDescription, Error> {
         match self.describe(name).await {
-            Ok(group) if group.is_stable => Ok(group.members),
-            Ok(_) => Ok(Vec::new()),
             // A new cluster has no coordinators until a client uses a group.
             Err(Error::Kafka { source: KafkaError::AdminOp(RDKafkaErrorCode::NotCoordinator), .. }) => {
-                Ok(Vec::new())
+                Ok(GroupDescription::default())
             }
-            Err(error) => Err(error),
+            described => described,
         }
     }
 

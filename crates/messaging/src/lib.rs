@@ -20,6 +20,7 @@ mod group;
 mod headers;
 #[doc(hidden)]
 pub mod internal;
+mod internal_topics;
 mod login;
 mod missing_topics;
 mod native;

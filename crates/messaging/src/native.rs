@@ -188,12 +188,23 @@ pub(crate) fn broker_of(message: &BorrowedMessage<'_>) -> Option<i32> {
     (broker >= 0).then_some(broker)
 }
 
-pub(crate) struct GroupDescription {
-    pub(crate) is_stable: bool,
+/// A consumer group's members and their assignment.
+#[derive(Default)]
+pub struct GroupDescription {
+    /// Whether the group has members, and is not rebalancing.
+    pub is_stable: bool,
     /// The client id and host of each member.
-    pub(crate) members: Vec<String>,
+    pub members: Vec<String>,
     /// The topics of which a member has a partition.
-    pub(crate) topics: BTreeSet<String>,
+    pub topics: BTreeSet<String>,
+}
+
+impl GroupDescription {
+    /// Whether the members are known to read only other topics.
+    #[must_use]
+    pub fn omits(&self, topic: &str) -> bool {
+        self.is_stable && !self.topics.is_empty() && !self.topics.contains(topic)
+    }
 }
 
 /// Describes a group of the classic or the consumer protocol. Blocks for up to `timeout` per request.

@@ -21,6 +21,9 @@ use crate::{
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 const PEEK_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Why [`peek`] may have no answer.
+pub const PEEK_PROBLEM: &str = "the broker is slow, or an open transaction hides the unread records";
+
 const READ_FAILED: &str = "failed to read a partition";
 
 /// Reads every record that `topic` has now, partition by partition in offset order. Returns only committed records, and
@@ -169,18 +172,7 @@ impl RangeReader {
 }
 
 /// Whether a committed record lies between two sets of offsets. A consumer can stay behind transaction markers and
-/// aborted records indefinitely, so a lag alone does not show that.
-pub async fn has_records(
-    options: &KafkaOptions,
-    topic: &str,
-    from: &Offsets,
-    to: &Offsets,
-) -> Result<bool, Error> {
-    // An open transaction hides its records from every consumer.
-    Ok(peek(options, topic, from, to).await?.unwrap_or(false))
-}
-
-/// Like [`has_records`], but returns `None` if an open transaction or a slow broker leaves the answer open.
+/// aborted records indefinitely, so a lag alone does not show that. Returns `None` for [`PEEK_PROBLEM`].
 pub async fn peek(
     options: &KafkaOptions,
     topic: &str,

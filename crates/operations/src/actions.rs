@@ -323,6 +323,12 @@ async fn decide_dead_letters(
             format!("Refused: {objection}. Run `brewctl dlq redrive --out-of-order` if that is harmless.");
         return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }
+    if action == Action::Redrive
+        && let Some(objection) = queue.pruning_objection(&entries).await?
+    {
+        let why = format!("Refused: {objection}. Run `brewctl dlq redrive --even-if-pruned` if it has not.");
+        return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
+    }
     let remaining = queue.remaining_events();
     let mut outcomes = Vec::new();
     for batch in Vec::from_iter(batches(&entries)) {

@@ -56,6 +56,8 @@ pub struct Failure {
     pub blocks: i64,
     /// For a dead letter, the start of its value as text, or a note that the value is binary or a tombstone.
     pub preview: Option<String>,
+    /// For a dead letter, the position at which its record was first published, as `topic/partition/offset`.
+    pub origin: Option<String>,
     /// For a row that is too large, the limit and its setting.
     pub limit: Option<String>,
     /// For a waiting event, its unresolved dead letter.
@@ -181,6 +183,7 @@ pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Re
         preview: None,
         dead_letter: None,
         event_id: None,
+        origin: None,
         limit: None,
     };
     Ok(rows.into_iter().map(failure).collect())
@@ -239,6 +242,7 @@ fn waiting_failure(row: &Row, database: &Database, consumer: &str) -> Result<Fai
             row.try_get::<_, &[u8]>("value_start")?,
             row.try_get::<_, i32>("value_bytes")? as usize,
         )),
+        origin: None,
         limit: None,
         dead_letter,
         event_id: None,
@@ -282,6 +286,7 @@ pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
         failed_at: timestamp::parse(&letter.at).map(timestamp::format).unwrap_or_default(),
         attempts: queue.attempts(letter),
         blocks: 0,
+        origin: Some(letter.first_place.to_string()),
         limit: None,
         preview: Some(preview(&letter.received.payload, letter.received.payload.len())),
         dead_letter: None,

@@ -4,6 +4,7 @@
 //! [`shop`] holds the parts that apply only to the coffee shop.
 
 pub mod actions;
+mod advice;
 pub mod audit;
 mod compaction;
 mod compat;

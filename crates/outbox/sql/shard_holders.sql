@@ -1,5 +1,6 @@
 -- Describes the other sessions that have locked any shard. pg_locks does not show which shards they hold.
-select coalesce(string_agg(distinct format('process %s, from %s', l.pid, coalesce(
+select coalesce(string_agg(distinct format('process %s%s, from %s', l.pid,
+                               ' (' || nullif(concat_ws(', ', nullif(a.application_name, ''), a.state), '') || ')', coalesce(
                                host(a.client_addr),
                                case a.client_port when -1 then 'a Unix socket' else 'an unknown host' end)), '; '),
                 'a process that has just ended')

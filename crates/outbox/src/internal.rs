@@ -6,6 +6,8 @@ pub use crate::{
     admin::holders::lingering_writer,
     admin::kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics},
     admin::parked::reroute,
+    admin::retention::{Retained, retained},
+    admin::status::{describe_pause, pause_reason},
     append::{Appended, append_with_spans},
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},

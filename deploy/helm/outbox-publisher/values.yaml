@@ -71,6 +71,8 @@ receivers: {}
 #     group: billing
 #     idHeader: event-id
 #     ignoreTypes: []
+#     ignoreTopics: []
+#     newInbox: false  # True if the group has passed events, and the inbox has no id of it yet.
 #     delay: 1m
 watches: {}
 

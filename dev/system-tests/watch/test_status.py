@@ -26,7 +26,7 @@ def assert_agreement(app: Application, console: Process, *expected: str) -> None
 
 
 @pytest.mark.runs_example
-def test_each_finding_has_a_command_that_resolves_it(app: Application) -> None:
+def test_console_and_status_agree(app: Application) -> None:
     app.run(f"brewctl topics --topic {app.name} --consumer {app.name} --outbox {app.name}")
     console = app.start_console()
     assert_agreement(app, console, "no publisher")
@@ -38,13 +38,13 @@ def test_each_finding_has_a_command_that_resolves_it(app: Application) -> None:
     app.await_applied(50)
     assert_agreement(app, console, "not watched")
 
-    app.run(f"{findings(app)['not watched']['command']} --delay 1s")
+    watch(app)
     await_text(console, "/health", "No outbox or consumer needs attention")
     assert "1 outbox(es), 1 consumer(s): nothing needs attention" in app.run("brewctl status")
 
     app.run("brewctl outbox pause")
     assert_agreement(app, console, "paused")
-    assert "next: brewctl outbox resume" in app.run("brewctl status", status=1)
+    assert "next: brewctl outbox status\n" in app.run("brewctl status", status=1)
 
 
 @pytest.mark.runs_example
@@ -61,7 +61,7 @@ def test_stuck_consumer_is_found_in_one_run(app: Application) -> None:
         assert "not consuming" in findings(app)
 
 
-def test_missing_event_is_a_large_figure(app: Application) -> None:
+def test_missing_event_comes_first_with_its_original_position(app: Application) -> None:
     watch(app)
     app.start("outbox-publisher")
     console = app.start_console()
@@ -69,7 +69,10 @@ def test_missing_event_is_a_large_figure(app: Application) -> None:
     app.commit_offset(1)
 
     assert_agreement(app, console, "events missing from its inbox", "1 dead letter")
-    assert "<dt>Missing</dt><dd>1</dd>" in admin_page(console, "/")
+    pipeline = admin_page(console, "/")
+    assert "<dt>Missing</dt><dd>1</dd>" in pipeline
+    assert pipeline.index("<h2>Consumers") < pipeline.index("<h2>Outboxes")
+    assert f"First published at {app.name}/0/0" in admin_page(console, "/failures")
 
 
 def test_unreachable_servers_are_unchecked(app: Application) -> None:
@@ -99,5 +102,30 @@ def test_other_group_name_and_several_inboxes_are_unchecked(app: Application) ->
 
     found = findings(app)
     assert "several inboxes" in found["unchecked"]["detail"]
-    assert "--group GROUP" in found["renamed: unchecked"]["command"]
+    assert "--group" in app.run(found["renamed: unchecked"]["command"])
     assert app.sql("select checked_until from inbox_watches") is None
+
+
+def test_gaps_with_one_cause_share_a_sentence(app: Application) -> None:
+    watch(app)
+    for partition in range(3):
+        app.producer.produce(app.name, b"no id", b"a", partition)
+        app.producer.flush()
+        app.commit_offset(1, partition)
+    console = app.start_console()
+
+    await_text(console, "/", f"{app.name}/2, from")
+    assert admin_page(console, "/").count("lack the id header") == 1
+
+
+def test_emptied_inbox_does_not_look_like_a_late_start(app: Application) -> None:
+    app.send("a1", "a2", "a3")
+    app.sql(f"select inbox_accept_batch('{app.name}', '{{a1, a2, a3}}')")
+    app.commit_offset(3)
+    console = app.start_console()
+    await_gauge(console, "missing_events", app.name, 0)
+
+    app.send("a4")
+    app.sql(f"delete from processed_outbox_ids; select inbox_accept('{app.name}', 'a4')")
+    app.commit_offset(4)
+    await_gauge(console, "missing_events", app.name, 3)

@@ -104,7 +104,8 @@ def test_console_and_compaction_refuse_an_old_event(app: Application) -> None:
 def test_innocent_records_get_no_dead_letter(app: Application) -> None:
     app.send("old1", "old2")
     app.commit_offset(2)
-    assert "just adopted the inbox" in watch(app, "--ignore-type noise", delay="8s")
+    assert "--new-inbox" in watch(app, status=1)
+    assert "just adopted the inbox" in watch(app, "--ignore-type noise --new-inbox", delay="8s")
     console = app.start_console()
 
     app.producer.produce(app.name, b"", b"n", 0, headers=[("event-id", "n1"), ("event-type", "noise")])
@@ -188,9 +189,8 @@ def test_records_that_cannot_be_judged_are_unchecked_until_that_is_accepted(app:
     def accept_gap(reason: str, offset: int) -> None:
         await_cursors(app, offset)
         await_gauge(console, "unchecked", app.name, 1)
-        finding = findings(app)["unchecked"]
-        assert reason in finding["detail"]
-        app.run(finding["command"])
+        assert reason in findings(app)["unchecked"]["detail"]
+        app.run("brewctl inbox accept-gap --why test")
         await_gauge(console, "unchecked", app.name, 0)
 
     accept_gap("Kafka deleted records", 3)
@@ -362,6 +362,47 @@ def test_verify_does_not_judge_events_from_before_the_inbox(app: Application) ->
     assert "not judged" not in app.run(verify, status=1)
     app.run(f"brewctl inbox accept-gap --of {app.name} --why older")
     app.run(verify)
+
+
+def test_watch_does_not_hide_an_old_loss(app: Application) -> None:
+    verify = f"brewctl inbox verify --of {app.name}"
+    events = [f"a{number}" for number in range(2600)]
+    accept(app, events[0], *events[2:])
+    app.send(*events)
+    app.commit_offset(len(events))
+    assert "2599 applied, 1 missing" in app.run(verify, status=1)
+
+    watch(app)
+    output = app.run(verify, status=1)
+    assert "2599 applied, 1 missing" in output and "dlq redrive" not in output
+
+
+def test_healed_dead_letter_stays_resolved_after_its_id_is_pruned(app: Application) -> None:
+    watch(app)
+    app.start_console()
+    app.send("a1", "b1")
+    app.commit_offset(2)
+    until("the dead letters", lambda: len(letters(app)) == 2)
+    accept(app, "a1")
+    until("the checker", lambda: app.sql("select count(*) from inbox_missing") == 1)
+
+    app.sql("delete from processed_outbox_ids")
+    assert letters(app) == ["0/1"]
+
+
+def test_redrive_of_a_dead_letter_older_than_the_inbox_needs_a_flag(app: Application) -> None:
+    watch(app)
+    console = app.start_console()
+    app.send("a1")
+    app.commit_offset(1)
+    until("the dead letter", lambda: letters(app))
+    console.kill()
+
+    # An earlier version has forgotten the healed event, and the consumer has pruned its id.
+    app.sql("delete from inbox_missing")
+    accept(app, "b1")
+    assert "--even-if-pruned" in app.run(REDRIVE, status=1)
+    app.run(f"{REDRIVE} --even-if-pruned")
 
 
 def test_wait_names_a_skipped_event(app: Application) -> None:

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use inbox::internal::{ConsumerStatus, Session, TOPIC_RETENTION_FIX, consumer_status};
 use messaging::{
     Group, admin,
-    internal::{has_records, validate_creation},
+    internal::{InternalTopic, PEEK_PROBLEM, peek, validate_creation},
 };
 use outbox::internal::{Finding, Level, Part, drift};
 use secrecy::ExposeSecret;
@@ -209,6 +209,9 @@ async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passe
     let fix = format!("check KAFKA_BROKERS, or run: brewctl topics --topic {topic} --consumer {consumer}");
     admin::offsets(kafka, topic, TIMEOUT).await.map_err(|error| problem(telemetry::chain(&error), fix))?;
     check_dead_letter_topic(settings, topic).await?;
+    if let Some(found) = InternalTopic::Offsets.replication_problem(kafka).await {
+        bail!(problem(found, "do that, because no consumer group works until then"));
+    }
 
     let topics = std::slice::from_ref(topic);
     let group = Group::new(kafka, consumer)?;
@@ -221,10 +224,11 @@ async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passe
     for _ in 0..PROGRESS_SECONDS {
         let advances = group.committed(topics).await?.offsets.zip(&before, i64::saturating_sub);
         waiting = waiting.zip(&advances, |end, advance| if advance == 0 { end } else { 0 });
-        if !has_records(kafka, topic, &from, &waiting).await? {
-            return Ok(Passed::Fine("is being consumed"));
+        match peek(kafka, topic, &from, &waiting).await? {
+            Some(true) => tokio::time::sleep(Duration::from_secs(1)).await,
+            Some(false) => return Ok(Passed::Fine("is being consumed")),
+            None => return Ok(Passed::Warning(format!("is not checked, because {PEEK_PROBLEM}"))),
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Err(problem(
         "records are waiting, and their offset does not advance",

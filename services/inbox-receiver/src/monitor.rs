@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::{ConsumerStatus, Session, consumer_status};
+use inbox::internal::{ConsumerStatus, Session, consumer_status, escape_text};
 use messaging::{Group, Offsets, internal::GroupOffset};
 use opentelemetry::KeyValue;
 use runtime::Health;
@@ -16,6 +16,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+use tokio_postgres::types::Type;
 
 use crate::{settings::Settings, store};
 
@@ -62,6 +63,7 @@ async fn sample_until_error(
     let session = Session::new(&client, &settings.consumer);
     let mut compared_at = Instant::now();
     let mut times_ahead = 0;
+    let mut had_problem = false;
     loop {
         let started = Instant::now();
         let status = timeout(store::TIMEOUT, consumer_status(session)).await??;
@@ -72,6 +74,11 @@ async fn sample_until_error(
         sample.send_replace(Sample { status, has_other_database: times_ahead >= COMPARISONS });
         health.ready(HEALTH_PART);
 
+        let problem = Some(health.waiting_for().join("; ")).filter(|problem| !problem.is_empty());
+        if std::mem::replace(&mut had_problem, problem.is_some()) || problem.is_some() {
+            timeout(store::TIMEOUT, store_problem(session, problem.as_deref())).await?;
+        }
+
         // With a large table, the queries may take only a twentieth of the time.
         sleep((started.elapsed() * 20).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
         if compared_at.elapsed() > COMPARE_INTERVAL {
@@ -80,6 +87,14 @@ async fn sample_until_error(
             times_ahead = if is_ahead { times_ahead + 1 } else { 0 };
             compared_at = Instant::now();
         }
+    }
+}
+
+/// Lets `brewctl inbox status` show why this receiver is not ready. A failure must not add to those reasons.
+async fn store_problem(session: Session<'_>, problem: Option<&str>) {
+    let sql = "update inbox_consumers set problem = $2, problem_at = now() where consumer = $1";
+    if let Err(error) = session.query(sql, &[(&problem.map(escape_text), Type::TEXT)]).await {
+        tracing::debug!(%error, "failed to store the receiver's problem");
     }
 }
 

@@ -169,11 +169,9 @@ impl Reporter {
         self.set_stuck(&OTHER_DATABASE, has_other_database.into());
 
         // A bad event must not block the rollout of its fix, so the other reasons leave the receiver ready.
-        for (reason, applies) in [
-            (UNAVAILABLE, handler.is_down()),
-            (NO_PROOF, status.without_proof > 0),
-            (FULL, full_partitions > 0),
-        ] {
+        let outage = handler.is_down().then(|| format!("{}: {}", UNAVAILABLE.advice, handler.refusal));
+        self.set_problem(UNAVAILABLE.label, outage.as_deref());
+        for (reason, applies) in [(NO_PROOF, status.without_proof > 0), (FULL, full_partitions > 0)] {
             self.set_problem(reason.label, applies.then_some(reason.advice));
         }
     }

@@ -12,13 +12,15 @@ use messaging::{KafkaOptions, admin};
 use operations::{
     Database, Databases, Pool,
     dead_letters::{Discovery, Subscription, consumed_topics, discover, topics},
-    internal::{consumer_statuses, watches::Unchecked, watches_in},
+    internal::{Advisor, PresumedStart, Session, consumer_statuses, watches_in},
 };
+use outbox::internal::shell_word;
 use url::Url;
 
 use super::{
     FailureList, Finding, Outbox, dead_letters,
     group::{Consumer, Coverage, Followed},
+    lag,
     newcomers::{self, Newcomer},
     scrape::{events, scrape},
     shop,
@@ -49,13 +51,20 @@ pub(crate) struct Consumers {
     /// Whether a database that could not be searched may have more consumers.
     pub(crate) may_lack_consumers: bool,
     pub(crate) problems: Vec<Problem>,
+    /// The database that has caused one of `problems`, or whose consumer has.
+    pub(super) unread: Option<Database>,
+    /// A database that has an inbox without consumers, and no outbox.
+    pub(super) empty_inbox: Option<Database>,
     pub(super) shop_findings: Vec<Finding>,
 }
 
 pub(super) struct Reader<'a> {
     kafka: &'a KafkaOptions,
     metrics: &'a [Url],
+    advisor: &'a Advisor,
     is_hurried: bool,
+    unread: Option<Database>,
+    empty_inbox: Option<Database>,
     consumers: BTreeMap<String, Followed>,
     newcomers: newcomers::Reader,
     next_discovery: Option<Instant>,
@@ -66,11 +75,14 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// `metrics` are the URLs of the consumers' admin ports.
-    pub(super) fn new(kafka: &'a KafkaOptions, metrics: &'a [Url]) -> Self {
+    pub(super) fn new(kafka: &'a KafkaOptions, metrics: &'a [Url], advisor: &'a Advisor) -> Self {
         Self {
             kafka,
             metrics,
+            advisor,
             is_hurried: false,
+            unread: None,
+            empty_inbox: None,
             consumers: BTreeMap::new(),
             newcomers: newcomers::Reader::default(),
             next_discovery: None,
@@ -90,16 +102,21 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) async fn read(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Consumers {
+        self.unread = None;
         let mut found = match self.read_groups(databases, outboxes).await {
-            Ok(problems) => {
-                Consumers { problems, newcomers: self.newcomers.by_consumer(), ..Consumers::default() }
-            }
+            Ok(problems) => Consumers {
+                problems,
+                unread: self.unread.clone(),
+                newcomers: self.newcomers.by_consumer(),
+                empty_inbox: self.empty_inbox.clone(),
+                ..Consumers::default()
+            },
             Err(problem) => {
                 self.consumers.values_mut().for_each(|followed| followed.consumer.lag_history.record(None));
                 return Consumers { problems: vec![problem], ..Consumers::default() };
             }
         };
-        found.shop_findings = shop::read(&mut self.pool, databases).await;
+        found.shop_findings = shop::read(&mut self.pool, databases, self.advisor).await;
         found.may_lack_consumers = self.next_discovery.is_none();
         found.subscriptions = self.consumers.values().flat_map(Followed::all_subscriptions).collect();
 
@@ -111,6 +128,9 @@ impl<'a> Reader<'a> {
             }
         }
         for followed in self.consumers.values_mut() {
+            let options =
+                followed.database().map(|database| self.advisor.for_inbox(database)).unwrap_or_default();
+            followed.consumer.options = format!(" --of {}{options}", shell_word(&followed.consumer.name));
             check_for_missing_events(followed, self.kafka, &mut found).await;
 
             let Followed { consumer, subscriptions, group, .. } = followed;
@@ -169,7 +189,10 @@ impl<'a> Reader<'a> {
         let mut problems = Vec::new();
         for inbox in inboxes.values() {
             let subject = format!("the consumers in {}", inbox.name);
-            problems.extend(panel(&subject, self.read_inbox(inbox)).await.err());
+            if let Err(problem) = panel(&subject, self.read_inbox(inbox)).await {
+                problems.push(problem);
+                self.unread = Some(inbox.clone());
+            }
         }
         problems
     }
@@ -177,23 +200,33 @@ impl<'a> Reader<'a> {
     async fn read_inbox(&mut self, inbox: &Database) -> Result<()> {
         let mut statuses = consumer_statuses(&mut self.pool, inbox).await?;
         let watches = watches_in(&mut self.pool, inbox).await?;
+        let client = self.pool.take(inbox).await?;
 
         for (name, followed) in &mut self.consumers {
+            let status = statuses.remove(name);
             if matches!(followed.inboxes.as_slice(), [only] if only.name == inbox.name) {
                 let watch = watches.iter().find(|watch| watch.registration.consumer == *name);
                 followed.set_watch(watch.cloned(), self.kafka)?;
+                followed.start = match status {
+                    Some(_) => PresumedStart::Beginning,
+                    None => PresumedStart::read(Session::new(&client, name), watch.is_some()).await?,
+                };
             }
-            let status = statuses.remove(name);
             followed.consumer.statuses.extend(status.map(|status| (inbox.name.clone(), status)));
         }
+        self.pool.give_back(inbox, client);
         Ok(())
     }
 
     /// Returns the problems of the groups that Kafka's ACLs hide. They must not hide the other groups too.
     async fn read_lags(&mut self) -> Result<Vec<Problem>> {
         let mut problems = Vec::new();
+        let mut budget = lag::Budget { is_hurried: self.is_hurried, is_spent: false };
         for followed in self.consumers.values_mut() {
-            let read = followed.read_lag(self.kafka, self.is_hurried).await;
+            let read = lag::read(followed, self.kafka, &mut budget).await;
+            if read.is_err() {
+                self.unread = followed.database().cloned();
+            }
             let consumer = &mut followed.consumer;
             consumer.is_refused = read.is_err();
             match read {
@@ -213,14 +246,18 @@ impl<'a> Reader<'a> {
     async fn discover(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<Problem>> {
         let kafka = self.kafka;
         let mut unowned = topics(kafka).await?;
-        let Discovery { subscriptions, inboxes, errors, .. } = discover(databases, &unowned).await;
+        let Discovery { subscriptions, inboxes, errors, unread, .. } = discover(databases, &unowned).await;
+        self.unread = unread;
         unowned.retain(|topic| subscriptions.iter().all(|one| one.dead_letter_topic() != *topic));
         // Nothing shows which topics the consumer of an empty inbox reads, so any dead letter can be its own.
-        let has_empty_inbox = errors.is_empty() && self.has_empty_inbox(databases, outboxes, &inboxes).await;
+        self.empty_inbox = None;
+        if errors.is_empty() {
+            self.empty_inbox = self.find_empty_inbox(databases, outboxes, &inboxes).await;
+        }
         let published = outboxes.iter().flat_map(|outbox| &outbox.backlog).flat_map(|one| &one.topics);
         let subscribed = subscriptions.iter().map(|one| &one.topic);
         let known_topics: BTreeSet<String> = published.chain(subscribed).cloned().collect();
-        let search = self.newcomers.read(kafka, unowned, (!has_empty_inbox).then_some(&known_topics));
+        let search = self.newcomers.read(kafka, unowned, self.empty_inbox.is_none().then_some(&known_topics));
         let searched = panel_within(NEWCOMERS_TIMEOUT, "the dead letters of new consumers", search).await;
 
         let names: BTreeSet<&String> = subscriptions
@@ -266,24 +303,22 @@ impl<'a> Reader<'a> {
             .collect())
     }
 
-    /// Whether a database has an inbox without consumers, and no outbox.
-    async fn has_empty_inbox(
+    async fn find_empty_inbox(
         &mut self,
         databases: &Databases,
         outboxes: &[Outbox],
         inboxes: &[(Database, String)],
-    ) -> bool {
-        let unused = databases.all().iter().filter(|one| !databases.is_built_in(one)).find(|database| {
+    ) -> Option<Database> {
+        let database = databases.all().iter().filter(|one| !databases.is_built_in(one)).find(|database| {
             outboxes.iter().all(|outbox| outbox.name != database.name)
                 && inboxes.iter().all(|(inbox, _)| inbox.name != database.name)
-        });
-        let Some(database) = unused else { return false };
+        })?;
 
         // The database can also have an outbox that is not sampled yet. That sample reports any error.
-        let Ok(client) = self.pool.take(database).await else { return false };
-        let Ok(is_inbox_only) = outbox::is_inbox_only(&client).await else { return false };
+        let client = self.pool.take(database).await.ok()?;
+        let is_inbox_only = outbox::is_inbox_only(&client).await.ok()?;
         self.pool.give_back(database, client);
-        is_inbox_only
+        is_inbox_only.then(|| database.clone())
     }
 }
 
@@ -300,7 +335,10 @@ async fn check_for_missing_events(followed: &mut Followed, kafka: &KafkaOptions,
     match (inboxes.as_slice(), &consumer.watch) {
         ([inbox], Some(watch)) => {
             consumer.missing = watch.missing;
-            consumer.coverage = watch.unchecked().map_or(Coverage::Complete, Coverage::Unchecked);
+            match watch.unchecked() {
+                Some(unchecked) => consumer.set_unchecked(unchecked.reason),
+                None => consumer.coverage = Coverage::Complete,
+            }
             found.watched.insert(consumer.name.clone(), inbox.clone());
             if !*is_watch_current {
                 consumer.set_unchecked("its inbox cannot be read");
@@ -316,9 +354,11 @@ async fn check_for_missing_events(followed: &mut Followed, kafka: &KafkaOptions,
         // The shop's consumers have no entry in `inboxes`, and always store their offsets.
         _ if inboxes.is_empty() || has_stored_offsets => consumer.coverage = Coverage::Complete,
         _ => {
-            let reason = "it has several inboxes, and an event can be in any of them".to_owned();
-            let command = format!("brewctl inbox retire --of {} --url UNUSED_INBOX", consumer.name);
-            consumer.coverage = Coverage::Unchecked(Unchecked { reason, command });
+            let names = Vec::from_iter(inboxes.iter().map(|inbox| inbox.name.as_str())).join(", ");
+            consumer.set_unchecked(format!(
+                "it has several inboxes ({names}), and an event can be in any of them; run `brewctl inbox retire` on \
+                 each unused one"
+            ));
         }
     }
 }

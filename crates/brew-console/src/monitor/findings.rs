@@ -1,19 +1,24 @@
 //! Turns the samples into findings. The banner, the Health page and `brewctl status` all show this one list.
+//!
+//! A finding's command only reads. It shows the cause, and offers any command that changes something.
 
 use std::collections::BTreeMap;
 
+use operations::{
+    Database, Databases,
+    internal::{Advisor, unknown_url_word},
+};
+use outbox::internal::shell_word;
 use serde::Serialize;
 
 use super::{
-    Consumers, Outbox, State,
-    group::{Consumer, Coverage},
+    Consumers, Kind, Outbox, State,
+    group::{Consumer, Coverage, Doubt},
 };
 use crate::problem::Problem;
 
 /// The maximum number of outboxes that one finding names.
 const MAX_NAMES: usize = 20;
-const DOCTOR: &str = "brewctl doctor";
-const DEAD_LETTERS: &str = "brewctl dlq list";
 
 /// Whether something is known to be wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -39,6 +44,7 @@ impl Level {
 /// Something that needs an operator's attention.
 #[derive(Clone, Serialize)]
 pub struct Finding {
+    pub(crate) kind: Kind,
     /// Whether it is known to be wrong.
     pub level: Level,
     /// Names the outbox or the consumer, and its condition.
@@ -47,156 +53,200 @@ pub struct Finding {
     pub detail: Option<String>,
     /// The next command.
     pub command: String,
-    /// The page that has the details.
-    #[serde(skip)]
-    pub(crate) path: &'static str,
 }
 
 impl Finding {
-    pub(crate) fn problem(summary: String, command: impl Into<String>, path: &'static str) -> Self {
-        Self { level: Level::Problem, summary, detail: None, command: command.into(), path }
+    pub(crate) fn new(kind: Kind, summary: impl Into<String>, command: String) -> Self {
+        let level = match kind {
+            Kind::NotChecked
+            | Kind::Unreachable
+            | Kind::PublisherUnknown
+            | Kind::UncheckedConsumer
+            | Kind::NotWatched
+            | Kind::LagUnknown => Level::Unchecked,
+            _ => Level::Problem,
+        };
+        Self { kind, level, summary: summary.into(), detail: None, command }
     }
 
-    pub(super) fn unchecked(
-        summary: impl Into<String>,
-        reason: impl ToString,
-        command: impl Into<String>,
-    ) -> Self {
-        let detail = Some(reason.to_string());
-        Self { level: Level::Unchecked, summary: summary.into(), detail, command: command.into(), path: "/" }
+    pub(super) fn because(self, detail: impl ToString) -> Self {
+        Self { detail: Some(detail.to_string()), ..self }
     }
-}
 
-/// The result is empty only if everything was read and is healthy.
-pub(super) fn of_samples(
-    outboxes: Result<&[Outbox], &Problem>,
-    consumers: Result<&Consumers, &Problem>,
-) -> Vec<Finding> {
-    let mut findings = match outboxes {
-        Ok(outboxes) => of_outboxes(outboxes),
-        Err(problem) => vec![Finding::unchecked("outboxes not checked", problem, DOCTOR)],
-    };
-    match consumers {
-        Ok(consumers) => findings.extend(of_consumers(consumers)),
-        Err(problem) => findings.push(Finding::unchecked("consumers not checked", problem, DOCTOR)),
-    }
-    findings
-}
-
-fn of_outboxes(outboxes: &[Outbox]) -> Vec<Finding> {
-    let mut by_state = BTreeMap::<State, Vec<&Outbox>>::new();
-    outboxes.iter().for_each(|outbox| by_state.entry(outbox.state()).or_default().push(outbox));
-    by_state.retain(|state, _| !state.is_healthy() && *state != State::FailedRows);
-
-    let mut findings =
-        Vec::from_iter(by_state.into_iter().map(|(state, outboxes)| of_state(state, &outboxes)));
-    let rows = outboxes.iter().map(Outbox::failed_rows).sum();
-    findings.extend(counted(rows, "failed row", "brewctl outbox parked"));
-    findings
-}
-
-fn of_state(state: State, outboxes: &[&Outbox]) -> Finding {
-    let describe = |outbox: &&Outbox| match &outbox.backlog {
-        Ok(_) => outbox.name.clone(),
-        Err(problem) => format!("{}: {problem}", outbox.name),
-    };
-    let subject = match outboxes {
-        [outbox] => outbox.name.clone(),
-        _ => format!("{} outboxes", outboxes.len()),
-    };
-    let detail = Vec::from_iter(outboxes.iter().take(MAX_NAMES).map(describe)).join("; ");
-
-    Finding {
-        level: if matches!(state, State::Unreachable | State::PublisherUnknown) {
-            Level::Unchecked
-        } else {
-            Level::Problem
-        },
-        summary: format!("{subject}: {}", state.label()),
-        detail: (detail != subject).then_some(detail),
-        command: match state {
-            State::Paused => "brewctl outbox resume",
-            State::OverdueTimers => "brewctl outbox timers",
-            _ => DOCTOR,
-        }
-        .to_owned(),
-        path: match state {
-            State::BrokenBridge | State::StoppedStream | State::Drift => "/health",
-            State::OverdueTimers => "/timers",
+    /// The page that has the details.
+    pub(crate) fn path(&self) -> &'static str {
+        match self.kind {
+            Kind::BrokenBridge | Kind::StoppedStream | Kind::SchemaDrift | Kind::MissingFromKafka => {
+                "/health"
+            }
+            Kind::RetainedWal | Kind::FullNotifyQueue => "/health",
+            Kind::OverdueTimers => "/timers",
+            Kind::FailedRows | Kind::DeadLetters | Kind::ConsumerGap | Kind::ConsumerPaused => "/failures",
+            Kind::ParkedEvents | Kind::RetryingEvents | Kind::OldWaitingEvents | Kind::UnprunedInbox => {
+                "/failures"
+            }
             _ => "/",
-        },
+        }
     }
 }
 
-fn of_consumers(consumers: &Consumers) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if !consumers.problems.is_empty() {
-        let reasons = Vec::from_iter(consumers.problems.iter().map(Problem::to_string));
-        findings.push(Finding::unchecked("consumers not fully checked", reasons.join("; "), DOCTOR));
+pub(super) struct Judge<'a> {
+    pub(super) advisor: &'a Advisor,
+    pub(super) databases: &'a Databases,
+}
+
+impl Judge<'_> {
+    /// The result is empty only if everything was read and is healthy.
+    pub(super) fn samples(
+        &self,
+        outboxes: Result<&[Outbox], &Problem>,
+        consumers: Result<&Consumers, &Problem>,
+    ) -> Vec<Finding> {
+        let mut findings = match outboxes {
+            Ok(outboxes) => self.outboxes(outboxes),
+            Err(problem) => vec![self.not_checked("outboxes", problem)],
+        };
+        match consumers {
+            Ok(consumers) => findings.extend(self.consumers(consumers)),
+            Err(problem) => findings.push(self.not_checked("consumers", problem)),
+        }
+        findings
     }
 
-    findings.extend(consumers.all.iter().flat_map(of_consumer));
-    for name in consumers.newcomers.keys() {
-        findings.push(Finding::problem(
-            format!("{name}: new dead letters"),
-            format!("{DEAD_LETTERS} --of {name}"),
-            "/",
-        ));
+    pub(super) fn not_checked(&self, subject: &str, reason: impl ToString) -> Finding {
+        Finding::new(Kind::NotChecked, format!("{subject} not checked"), self.doctor()).because(reason)
     }
 
-    let letters: usize = consumers.dead_letters.iter().map(|list| list.total).sum();
-    let duplicates: usize = consumers.all.iter().map(Consumer::duplicate_dead_letters).sum();
-    findings.extend(counted(letters - duplicates, "dead letter", DEAD_LETTERS));
-    findings.extend(consumers.shop_findings.iter().cloned());
-    findings
+    fn doctor(&self) -> String {
+        let options = self.databases.all().first().map(|database| self.advisor.for_outbox(database));
+        format!("brewctl doctor{}", options.unwrap_or_default())
+    }
+
+    fn outboxes(&self, outboxes: &[Outbox]) -> Vec<Finding> {
+        let mut by_state = BTreeMap::<State, Vec<&Outbox>>::new();
+        outboxes.iter().for_each(|outbox| by_state.entry(outbox.state()).or_default().push(outbox));
+        let mut findings =
+            Vec::from_iter(by_state.into_iter().filter_map(|(state, outboxes)| self.state(state, &outboxes)));
+
+        if let Some(first) = outboxes.iter().find(|outbox| outbox.failed_rows() > 0) {
+            let summary = counted(outboxes.iter().map(Outbox::failed_rows).sum(), "failed row");
+            let command = format!("brewctl outbox parked{}", self.advisor.for_outbox(&first.database));
+            findings.push(Finding::new(Kind::FailedRows, summary, command));
+        }
+        findings
+    }
+
+    /// The command selects the first of `outboxes`.
+    fn state(&self, state: State, outboxes: &[&Outbox]) -> Option<Finding> {
+        let kind = state.kind()?;
+        let first = outboxes.first()?;
+        let command = match state {
+            // Beside a publisher's sources, `doctor` refuses a consumer's database.
+            State::Unreachable if !self.advisor.is_source(&first.database) => "outbox status",
+            State::Paused | State::NoPublisher | State::Behind | State::PublisherUnknown => "outbox status",
+            State::RetainedWal | State::FullNotifyQueue => "outbox status",
+            State::OverdueTimers => "outbox timers",
+            _ => "doctor",
+        };
+        let command = format!("brewctl {command}{}", self.advisor.for_outbox(&first.database));
+
+        let subject = match outboxes {
+            [outbox] => outbox.name.clone(),
+            _ => format!("{} outboxes", outboxes.len()),
+        };
+        let describe = |outbox: &&Outbox| match &outbox.backlog {
+            Ok(_) => outbox.name.clone(),
+            Err(problem) => format!("{}: {problem}", outbox.name),
+        };
+        let detail = Vec::from_iter(outboxes.iter().take(MAX_NAMES).map(describe)).join("; ");
+
+        let finding = Finding::new(kind, format!("{subject}: {}", state.label()), command);
+        Some(if detail == subject { finding } else { finding.because(detail) })
+    }
+
+    fn consumers(&self, consumers: &Consumers) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if !consumers.problems.is_empty() {
+            let reasons = Vec::from_iter(consumers.problems.iter().map(Problem::to_string)).join("; ");
+            let inbox_status = |inbox| format!("brewctl inbox status{}", self.advisor.for_inbox(inbox));
+            let command = consumers.unread.as_ref().map_or_else(|| self.doctor(), inbox_status);
+            findings.push(
+                Finding::new(Kind::NotChecked, "consumers not fully checked", command).because(reasons),
+            );
+        }
+
+        findings.extend(consumers.all.iter().flat_map(of_consumer));
+        for name in consumers.newcomers.keys() {
+            let options = self.for_newcomer(name, consumers.empty_inbox.as_ref());
+            let command = format!("brewctl dlq list --of {}{options}", shell_word(name));
+            findings.push(Finding::new(Kind::NewDeadLetters, format!("{name}: new dead letters"), command));
+        }
+
+        let letters: usize = consumers.dead_letters.iter().map(|list| list.total).sum();
+        let duplicates: usize = consumers.all.iter().map(Consumer::duplicate_dead_letters).sum();
+        if letters > duplicates {
+            let first = consumers.all.iter().find(|consumer| consumer.other_dead_letters() > Some(0));
+            let options = first.map_or_else(|| self.advisor.shared(), |consumer| consumer.options.clone());
+            let summary = counted(letters - duplicates, "dead letter");
+            findings.push(Finding::new(Kind::DeadLetters, summary, format!("brewctl dlq list{options}")));
+        }
+        findings.extend(consumers.shop_findings.iter().cloned());
+        findings
+    }
+
+    /// No inbox has a row of the consumer `name`, so its database can only be presumed.
+    fn for_newcomer(&self, name: &str, empty_inbox: Option<&Database>) -> String {
+        match (empty_inbox, self.databases.all()) {
+            (Some(inbox), _) | (None, [inbox]) => self.advisor.for_inbox(inbox),
+            _ => format!("{} --url {}", self.advisor.shared(), unknown_url_word(name)),
+        }
+    }
 }
 
 fn of_consumer(consumer: &Consumer) -> Vec<Finding> {
-    let name = &consumer.name;
-    let status = format!("brewctl inbox status --of {name}");
+    let finding = |kind, label: &str| {
+        Finding::new(kind, format!("{}: {label}", consumer.name), consumer.command("inbox status"))
+    };
     let mut findings = Vec::new();
 
     if consumer.is_stopped {
-        let detail =
-            format!("records wait, and its group has {} member(s); read its log", consumer.members.len());
-        let finding = Finding::problem(format!("{name}: not consuming"), &status, "/");
-        findings.push(Finding { detail: Some(detail), ..finding });
+        let detail = format!("records are unread, and its group has {} member(s)", consumer.members.len());
+        findings.push(finding(Kind::NotConsuming, "not consuming").because(detail));
     }
     if consumer.missing > 0 {
-        let finding = Finding::problem(
-            format!("{name}: events missing from its inbox"),
-            consumer.missing_command(),
-            "/",
-        );
-        findings.push(Finding { detail: Some(format!("{} found", consumer.missing)), ..finding });
+        let missing = finding(Kind::MissingEvents, "events missing from its inbox");
+        let missing = missing.because(format!("{} found", consumer.missing));
+        findings.push(Finding { command: consumer.missing_command(), ..missing });
     }
-    for warning in consumer.warnings() {
-        findings.push(Finding::problem(format!("{name}: {warning}"), &status, "/failures"));
+    findings.extend(consumer.warnings().into_iter().map(|warning| finding(warning.kind, warning.label)));
+
+    match &consumer.doubt {
+        Some(Doubt::UnreadTopic(topic)) => {
+            let detail = format!("{topic} has unread records, and no member reads it");
+            findings.push(finding(Kind::UnreadTopic, "unread topic").because(detail));
+        }
+        Some(Doubt::Lag(reason)) => findings.push(finding(Kind::LagUnknown, "lag unknown").because(reason)),
+        None => {}
     }
 
     match &consumer.coverage {
-        Coverage::Unchecked(why) => {
-            findings.push(Finding::unchecked(format!("{name}: unchecked"), &why.reason, &why.command))
+        Coverage::Unchecked { reason, command } => {
+            let unchecked = finding(Kind::UncheckedConsumer, "unchecked").because(reason);
+            findings.push(Finding { command: consumer.command(command), ..unchecked });
         }
         Coverage::Sampled => {
             let reason = "only a sample of its records is compared with its inbox";
-            findings.push(Finding::unchecked(
-                format!("{name}: not watched"),
-                reason,
-                consumer.watch_command(),
-            ));
+            findings.push(finding(Kind::NotWatched, "not watched").because(reason));
         }
         Coverage::Complete if consumer.lag.is_none() => {
-            let reason =
-                format!("the group {} has no readable offsets; read the consumer's log", consumer.group);
-            findings.push(Finding::unchecked(format!("{name}: lag unknown"), reason, status));
+            let reason = format!("the group {} has no readable offsets", consumer.group);
+            findings.push(finding(Kind::LagUnknown, "lag unknown").because(reason));
         }
         Coverage::Complete => {}
     }
     findings
 }
 
-fn counted(count: usize, noun: &str, command: &str) -> Option<Finding> {
-    let plural = if count == 1 { "" } else { "s" };
-    (count > 0).then(|| Finding::problem(format!("{count} {noun}{plural}"), command, "/failures"))
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

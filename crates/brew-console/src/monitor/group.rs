@@ -1,25 +1,22 @@
-//! Follows one consumer group's lag and members.
+//! What the console knows about one consumer.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use messaging::{Group, KafkaOptions, Offsets, internal::has_records};
+use messaging::{Group, KafkaOptions};
 use operations::{
     Database,
     dead_letters::Subscription,
-    internal::{
-        ConsumerStatus,
-        watches::{Unchecked, Watch},
-    },
+    internal::{ConsumerStatus, PresumedStart, watches::Watch},
 };
 
-use super::{History, losses::Losses};
+use super::{History, Kind, lag::Partitions, losses::Losses};
 use crate::problem::Result;
 
-/// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
-pub(super) const STUCK_AFTER: Duration = Duration::from_secs(45);
+/// The limit of the alert `ConsumerIsBehind`, for each topic.
+const BEHIND_RECORDS: i64 = 10_000;
 
 /// How thoroughly a consumer is checked for missing events.
 #[derive(Clone, Default)]
@@ -29,7 +26,25 @@ pub(crate) enum Coverage {
     Complete,
     /// `losses.rs` compares some of its records.
     Sampled,
-    Unchecked(Unchecked),
+    Unchecked {
+        reason: String,
+        /// The subcommand of `brewctl` that shows the cause.
+        command: &'static str,
+    },
+}
+
+/// Why records that wait for a consumer may or may not mean that it has stopped.
+#[derive(Clone)]
+pub(crate) enum Doubt {
+    /// A release may have dropped this topic on purpose.
+    UnreadTopic(String),
+    Lag(String),
+}
+
+/// A condition that needs an operator's attention.
+pub(crate) struct Warning {
+    pub(super) kind: Kind,
+    pub(crate) label: &'static str,
 }
 
 #[derive(Clone, Default)]
@@ -37,6 +52,8 @@ pub(crate) struct Consumer {
     pub(crate) name: String,
     /// The name of its Kafka consumer group. Only a watch can give it another name than the consumer's.
     pub(crate) group: String,
+    /// The options with which `brewctl` selects this consumer and its database.
+    pub(super) options: String,
     pub(crate) watch: Option<Watch>,
     pub(crate) topics: Vec<String>,
     /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the
@@ -52,6 +69,7 @@ pub(crate) struct Consumer {
     pub(crate) lag_history: History,
     /// Whether records are waiting, and the consumer is either stuck or not running.
     pub(crate) is_stopped: bool,
+    pub(crate) doubt: Option<Doubt>,
     /// `None` if the consumer has no dead letter topic, or if one could not be read.
     pub(crate) dead_letters: Option<usize>,
     pub(crate) applied: Option<i64>,
@@ -63,15 +81,17 @@ pub(crate) struct Consumer {
 impl Consumer {
     pub(crate) fn unchecked_reason(&self) -> Option<&str> {
         match &self.coverage {
-            Coverage::Unchecked(why) => Some(&why.reason),
+            Coverage::Unchecked { reason, .. } => Some(reason),
             Coverage::Complete | Coverage::Sampled => None,
         }
     }
 
     pub(super) fn set_unchecked(&mut self, reason: impl Into<String>) {
-        // Registering again without its options would change the watch.
-        let command = if self.watch.is_some() { "brewctl doctor".to_owned() } else { self.watch_command() };
-        self.coverage = Coverage::Unchecked(Unchecked { reason: reason.into(), command });
+        self.coverage = Coverage::Unchecked { reason: reason.into(), command: "inbox status" };
+    }
+
+    pub(super) fn set_uncompared(&mut self, reason: &str) {
+        self.coverage = Coverage::Unchecked { reason: reason.to_owned(), command: "inbox verify" };
     }
 
     /// Returns `None` if a zero would be a guess.
@@ -89,15 +109,22 @@ impl Consumer {
             .or(own_client.then_some(0))
     }
 
-    pub(crate) fn watch_command(&self) -> String {
-        let topics = if self.topics.is_empty() { "TOPIC".to_owned() } else { self.topics.join(" --topic ") };
-        let group = if self.lag.is_none() { " --group GROUP" } else { "" };
-        format!("brewctl inbox watch --of {} --topic {topics}{group}", self.name)
+    pub(super) fn command(&self, subcommand: &str) -> String {
+        format!("brewctl {subcommand}{}", self.options)
     }
 
     pub(crate) fn missing_command(&self) -> String {
-        let has_letters = self.watch.is_some() && self.dead_letters >= Some(self.missing);
-        format!("brewctl {} --of {}", if has_letters { "dlq list" } else { "inbox verify" }, self.name)
+        self.command(match self.watch {
+            Some(_) if self.dead_letters >= Some(self.missing) => "dlq list",
+            Some(_) => "inbox status",
+            None => "inbox verify",
+        })
+    }
+
+    /// Whether the Pipeline page must show this consumer first.
+    pub(crate) fn is_broken(&self) -> bool {
+        let has_losses = self.missing > 0 || self.dead_letters > Some(0);
+        self.is_stopped || has_losses || self.doubt.is_some() || !self.warnings().is_empty()
     }
 
     /// The dead letters that are already counted as waiting events.
@@ -110,17 +137,21 @@ impl Consumer {
         Some(self.dead_letters? - self.duplicate_dead_letters())
     }
 
-    /// Names each condition in the consumer's inboxes that needs an operator's attention.
-    pub(crate) fn warnings(&self) -> Vec<&'static str> {
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
         let any = |applies: fn(&ConsumerStatus) -> bool| self.statuses.values().any(applies);
+        let warning = |applies: bool, kind, label| applies.then_some(Warning { kind, label });
+        let is_behind = self.lag_by_topic.values().any(|lag| *lag > BEHIND_RECORDS);
+        let is_retrying = any(|status| status.retrying > 0 || !status.held_offsets.is_empty());
+        let has_old_event = any(|status| status.has_old_event() && status.parked + status.retrying == 0);
+
         let warnings = [
-            any(|status| !status.gaps.is_empty()).then_some("gap"),
-            any(|status| status.is_paused).then_some("paused"),
-            any(|status| status.parked > 0).then_some("parked events"),
-            any(|status| status.retrying > 0 || !status.held_offsets.is_empty()).then_some("retrying events"),
-            any(|status| status.has_old_event() && status.parked + status.retrying == 0)
-                .then_some("old waiting events"),
-            any(|status| status.pruning_problem.is_some()).then_some("unpruned inbox"),
+            warning(any(|status| !status.gaps.is_empty()), Kind::ConsumerGap, "gap"),
+            warning(any(|status| status.is_paused), Kind::ConsumerPaused, "paused"),
+            warning(any(|status| status.needing_an_operator() > 0), Kind::ParkedEvents, "parked events"),
+            warning(is_retrying, Kind::RetryingEvents, "retrying events"),
+            warning(has_old_event, Kind::OldWaitingEvents, "old waiting events"),
+            warning(is_behind, Kind::ConsumerBehind, "behind"),
+            warning(any(|status| status.pruning_problem.is_some()), Kind::UnprunedInbox, "unpruned inbox"),
         ];
         warnings.into_iter().flatten().collect()
     }
@@ -134,27 +165,21 @@ pub(super) struct Followed {
     pub(super) losses: Losses,
     /// Whether this sample has read `consumer.watch`.
     pub(super) is_watch_current: bool,
-    /// The partitions, by topic and number.
-    waiting: BTreeMap<(String, i32), Waiting>,
-}
-
-#[derive(Clone, Copy)]
-struct Waiting {
-    committed: i64,
-    /// When a sample first saw an offset beyond `empty_until`.
-    since: Option<Instant>,
-    /// The offsets up to here are only transaction markers and aborted records.
-    empty_until: i64,
-    has_record: bool,
+    pub(super) start: PresumedStart,
+    pub(super) partitions: Partitions,
 }
 
 impl Followed {
     /// Whether the consumer looks healthy only because records that it had not read at `time` have not waited long.
     pub(super) fn is_undecided_since(&self, time: Instant) -> bool {
-        let is_waiting =
-            self.waiting.values().any(|waiting| waiting.since.is_some_and(|since| since <= time));
         let is_paused = self.consumer.statuses.values().any(|status| status.is_paused);
-        is_waiting && self.consumer.lag.is_some() && !self.consumer.is_stopped && !is_paused
+        let is_judged = self.consumer.lag.is_none() || self.consumer.is_stopped || is_paused;
+        self.partitions.is_undecided_since(time) && !is_judged
+    }
+
+    /// The shop's consumers are known only by their subscriptions.
+    pub(super) fn database(&self) -> Option<&Database> {
+        self.inboxes.first().or(self.subscriptions.first().map(|one| &one.database))
     }
 
     /// Adopts the group and the topics of `watch`.
@@ -164,7 +189,7 @@ impl Followed {
         if *group != consumer.group {
             self.group = Group::new(kafka, group)?;
             consumer.group = group.clone();
-            self.waiting.clear();
+            self.partitions = Partitions::default();
         }
 
         if let Some(watch) = &watch {
@@ -199,84 +224,9 @@ impl Followed {
             group: Group::new(kafka, name)?,
             losses: Losses::default(),
             is_watch_current: false,
-            waiting: BTreeMap::new(),
+            start: PresumedStart::Beginning,
+            partitions: Partitions::default(),
         })
-    }
-
-    /// With `is_hurried`, a lag that consists only of transaction markers is recognised in the second sample.
-    pub(super) async fn read_lag(
-        &mut self,
-        kafka: &KafkaOptions,
-        is_hurried: bool,
-    ) -> std::result::Result<(), messaging::Error> {
-        let Self { consumer, group, waiting, .. } = self;
-        let now = Instant::now();
-        let receiver = consumer.statuses.values().find(|status| status.is_registered);
-        if let Some(status) = receiver {
-            // A retired topic still has its dead letter topic.
-            consumer.topics.retain(|topic| consumer.statuses.values().any(|one| one.topics.contains(topic)));
-            if consumer.topics.is_empty() {
-                consumer.topics.clone_from(&status.topics);
-            }
-        }
-
-        let topics = &consumer.topics;
-        let (starts, committed, ends) =
-            tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
-        let next = starts.zip(&committed.offsets, i64::max);
-        let lags = ends.zip(&next, |end, next| (end - next).max(0));
-        let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
-        consumer.members = group.members(&consumer.group).await?;
-        let is_rebalancing = async || group.has_members(&consumer.group).await.unwrap_or(false);
-        let has_members = !consumer.members.is_empty() || is_rebalancing().await;
-        // Brew's own consumers start at the oldest record, so their lag is known before their first commit.
-        // A receiver's group always has the consumer's name. A Rust consumer's has, if that group has members.
-        let is_known = receiver.is_some()
-            || consumer.watch.is_none() && !consumer.statuses.is_empty() && has_members
-            || lag == 0 && !topics.is_empty()
-            || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
-        consumer.lag = is_known.then_some(lag);
-        consumer.lag_by_topic.clear();
-        consumer.is_stopped = false;
-
-        let patience = if has_members { STUCK_AFTER } else { Duration::ZERO };
-        let backlogs = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.backlog));
-        let held_offsets = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.held_offsets));
-        for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
-            *consumer.lag_by_topic.entry(topic.to_owned()).or_default() += lag;
-            let committed = next.get(topic, partition);
-            let end = ends.get(topic, partition);
-            let new = Waiting { committed, since: None, empty_until: committed, has_record: false };
-            let known = waiting.entry((topic.to_owned(), partition)).or_insert(new);
-            if known.committed != committed {
-                *known = new;
-            }
-            // A large backlog pauses its partition. The age of the waiting events shows whether it drains.
-            let has_backlog = backlogs.iter().any(|one| one.topic == topic && one.partition == partition);
-            let is_held = held_offsets.contains(&&format!("{topic}/{partition}/{committed}"));
-            if end <= known.empty_until || has_backlog || is_held && has_members {
-                known.since = None;
-                continue;
-            }
-
-            let waited = now - *known.since.get_or_insert(now);
-            if (waited > patience || is_hurried && !waited.is_zero()) && !consumer.is_stopped {
-                let to = Offsets::from_iter([(topic, partition, end)]);
-                known.has_record = known.has_record || has_records(kafka, topic, &next, &to).await?;
-                known.empty_until = if known.has_record { committed } else { end };
-                consumer.is_stopped = known.has_record && waited > patience;
-            }
-        }
-
-        for backlog in backlogs {
-            consumer.is_stopped |= !has_members;
-            *consumer.lag_by_topic.entry(backlog.topic.clone()).or_default() += backlog.events;
-            consumer.lag = consumer.lag.map(|lag| lag + backlog.events);
-        }
-
-        // A pause has its own warning and alert.
-        consumer.is_stopped &= !receiver.is_some_and(|status| status.is_paused);
-        Ok(())
     }
 }
 

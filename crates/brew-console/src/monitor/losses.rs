@@ -5,7 +5,7 @@
 //! caught up. `brewctl inbox verify` compares all records.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -13,7 +13,7 @@ use messaging::{Group, KafkaOptions, Offsets};
 use operations::{
     Database,
     dead_letters::Subscription,
-    internal::{Comparison, INCARNATION, Matching, compare_inbox},
+    internal::{Comparison, INCARNATION, Matching, Session, after_oldest_id, compare_inbox},
 };
 use tokio_postgres::Client;
 
@@ -36,6 +36,8 @@ pub(super) struct Losses {
     suspect_until: Offsets,
     /// Only these types can be missing, because a consumer may skip other types without storing their ids.
     applied_types: BTreeSet<String>,
+    /// The earliest applied offset of each topic's partitions. An emptied inbox must not look like a late start.
+    first_applied: BTreeMap<String, BTreeMap<i32, i64>>,
 }
 
 /// The records that one check compares.
@@ -57,7 +59,7 @@ impl Losses {
         if self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL) {
             return Ok(());
         }
-        consumer.set_unchecked("the comparison with its inbox has failed, or is catching up");
+        consumer.set_uncompared("the comparison with its inbox has failed, or is catching up");
         // A consumer that stores its offsets in its database replays lost events by itself.
         if group.is_tracked(&consumer.topics).await? {
             consumer.coverage = Coverage::Complete;
@@ -84,7 +86,7 @@ impl Losses {
         for topic in consumer.topics.clone() {
             let subscription =
                 Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
-            let found = self.compare(&client, kafka, &subscription, &sample).await?;
+            let found = self.compare(&client, kafka, group, &subscription, &sample).await?;
             lacks_ids |= found.lacks_ids();
             missing +=
                 found.missing.values().filter(|one| self.applied_types.contains(&one.event_type)).count();
@@ -100,29 +102,46 @@ impl Losses {
             consumer.coverage =
                 if consumer.statuses.is_empty() { Coverage::Sampled } else { Coverage::Complete };
             if lacks_ids {
-                consumer.set_unchecked("its records have no known id header");
+                consumer.set_uncompared("its records have no known id header");
             }
             self.checked_at = Some(Instant::now());
         }
         Ok(())
     }
 
-    /// Compares one topic's sample with the inbox, and learns which event types the consumer applies.
+    /// Compares one topic's sample with the inbox.
     async fn compare(
         &mut self,
         client: &Client,
         kafka: &KafkaOptions,
+        group: &Group,
         subscription: &Subscription,
         Sample { oldest, from, to }: &Sample,
     ) -> Result<Comparison> {
-        let found = compare_inbox(client, kafka, subscription, &Matching::default(), from, to).await?;
-        self.applied_types.extend(found.applied_types.iter().cloned());
-        // After a large loss, only older records show which types the consumer applies.
-        if found.applied == 0 && !found.missing.is_empty() {
-            let to = from.zip(oldest, |end, oldest| end.min(oldest.saturating_add(RECORDS_BEFORE)));
-            let older = compare_inbox(client, kafka, subscription, &Matching::default(), oldest, &to).await?;
-            self.applied_types.extend(older.applied_types);
+        let mut found = compare_inbox(client, kafka, subscription, &Matching::default(), from, to).await?;
+        let topic = &subscription.topic;
+        self.learn(topic, &found);
+        if found.missing.is_empty() {
+            return Ok(found);
         }
+
+        // After a large loss, only older records show which types the consumer applies, and where it has begun.
+        let to = from.zip(oldest, |end, oldest| end.min(oldest.saturating_add(RECORDS_BEFORE)));
+        let older = compare_inbox(client, kafka, subscription, &Matching::default(), oldest, &to).await?;
+        let session = Session::new(client, &subscription.consumer);
+        let first_id = after_oldest_id(session, group, std::slice::from_ref(topic)).await?;
+        found.forget_before_start(self.learn(topic, &older), &first_id);
         Ok(found)
+    }
+
+    /// Returns the earliest applied offsets of `topic`.
+    fn learn(&mut self, topic: &str, found: &Comparison) -> &BTreeMap<i32, i64> {
+        self.applied_types.extend(found.applied_types.iter().cloned());
+
+        let first_applied = self.first_applied.entry(topic.to_owned()).or_default();
+        for (&partition, &offset) in &found.first_applied {
+            first_applied.entry(partition).and_modify(|first| *first = offset.min(*first)).or_insert(offset);
+        }
+        first_applied
     }
 }

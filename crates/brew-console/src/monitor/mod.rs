@@ -8,6 +8,8 @@ mod dead_letters;
 mod findings;
 mod group;
 mod history;
+mod kind;
+mod lag;
 mod losses;
 mod newcomers;
 mod once;
@@ -18,14 +20,16 @@ mod shop;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use operations::Databases;
+use operations::{Databases, internal::Advisor};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{options::Options, problem::Problem};
 pub(crate) use consumers::Consumers;
 pub(crate) use dead_letters::{FailureList, MAX_FAILURES};
 pub use findings::{Finding, Level};
+pub(crate) use group::Consumer;
 pub(crate) use history::History;
+pub(crate) use kind::Kind;
 pub use once::{Report, check_once};
 pub(crate) use outboxes::{Backlog, Outbox, State};
 use sampled::Sampled;
@@ -47,6 +51,7 @@ pub(crate) fn pause_after(began: Instant, longest: Duration) -> Duration {
 
 pub(crate) struct Monitor {
     databases: watch::Receiver<Arc<Databases>>,
+    pub(crate) advisor: Advisor,
     pub(crate) outboxes: Sampled<Vec<Outbox>>,
     pub(crate) consumers: Sampled<Consumers>,
 }
@@ -60,8 +65,8 @@ pub(crate) struct Samples {
 }
 
 impl Monitor {
-    pub(crate) fn new(databases: watch::Receiver<Arc<Databases>>) -> Self {
-        Self { databases, outboxes: Sampled::default(), consumers: Sampled::default() }
+    pub(crate) fn new(databases: watch::Receiver<Arc<Databases>>, advisor: Advisor) -> Self {
+        Self { databases, advisor, outboxes: Sampled::default(), consumers: Sampled::default() }
     }
 
     pub(crate) fn databases(&self) -> Arc<Databases> {
@@ -78,7 +83,7 @@ impl Monitor {
             }
         };
         let consumers = async {
-            let mut reader = consumers::Reader::new(&options.kafka, &options.metrics);
+            let mut reader = consumers::Reader::new(&options.kafka, &options.metrics, &self.advisor);
             loop {
                 let outboxes = self.outboxes.latest().unwrap_or_default();
                 self.consumers.sample(reader.read(&self.databases(), &outboxes), MAX_INTERVAL).await;
@@ -101,6 +106,8 @@ impl Monitor {
     /// Judges the latest samples.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let outboxes = self.outboxes.latest();
-        findings::of_samples(outboxes.as_deref().map(Vec::as_slice), self.consumers.latest().as_deref())
+        let consumers = self.consumers.latest();
+        let judge = findings::Judge { advisor: &self.advisor, databases: &self.databases() };
+        judge.samples(outboxes.as_deref().map(Vec::as_slice), consumers.as_deref())
     }
 }

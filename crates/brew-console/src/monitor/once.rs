@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use messaging::KafkaOptions;
-use operations::Databases;
+use operations::{Databases, internal::Advisor};
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::{
     Finding, INTERVAL, consumers,
-    findings::of_samples,
-    group::STUCK_AFTER,
+    findings::Judge,
+    lag::STUCK_AFTER,
     outboxes::{self, Outbox},
 };
 
@@ -28,10 +28,15 @@ pub struct Report {
 }
 
 /// Samples until each backlog of the first sample has moved or counts as stuck. Calls `on_wait` if that takes time.
-pub async fn check_once(databases: &Databases, kafka: &KafkaOptions, on_wait: impl Fn()) -> Report {
+pub async fn check_once(
+    databases: &Databases,
+    kafka: &KafkaOptions,
+    advisor: &Advisor,
+    on_wait: impl Fn(),
+) -> Report {
     let started = Instant::now();
     let mut outbox_reader = outboxes::Reader::default();
-    let mut consumer_reader = consumers::Reader::new(kafka, &[]).hurried();
+    let mut consumer_reader = consumers::Reader::new(kafka, &[], advisor).hurried();
     let mut first_sample = None;
 
     loop {
@@ -50,14 +55,9 @@ pub async fn check_once(databases: &Databases, kafka: &KafkaOptions, on_wait: im
             continue;
         }
 
-        let mut findings = of_samples(Ok(&outboxes), Ok(&consumers));
-        if is_undecided {
-            findings.push(Finding::unchecked(
-                "backlogs not checked",
-                "the samples took too long",
-                "brewctl console",
-            ));
-        }
+        let judge = Judge { advisor, databases };
+        let mut findings = judge.samples(Ok(&outboxes), Ok(&consumers));
+        findings.extend(is_undecided.then(|| judge.not_checked("backlogs", "the samples took too long")));
         return Report {
             outboxes: outboxes.into_iter().map(|outbox| outbox.name).collect(),
             consumers: consumers.all.into_iter().map(|consumer| consumer.name).collect(),

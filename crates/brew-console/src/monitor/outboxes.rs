@@ -8,13 +8,13 @@ use std::{
 use operations::{Database, Pool};
 use outbox::{
     bridge,
-    internal::{Level, Part, connector, drift, drift_interval, recent_overdue, timers},
+    internal::{Level, Part, Retained, connector, drift, drift_interval, recent_overdue, retained, timers},
     shared::observe_replicas,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::History;
+use super::{History, Kind};
 use crate::problem::{Result, panel};
 
 /// An outbox is behind if its oldest pending row has waited this long.
@@ -35,6 +35,7 @@ const RETRIES_AND_TOPICS: &str = "
 #[derive(Clone)]
 pub(crate) struct Outbox {
     pub(crate) name: String,
+    pub(crate) database: Database,
     pub(crate) backlog: Result<Backlog>,
     pub(crate) history: Histories,
 }
@@ -73,6 +74,8 @@ pub(crate) struct Backlog {
     pub(crate) stream: Option<connector::Status>,
     #[serde(skip)]
     drift: DriftCheck,
+    #[serde(skip)]
+    retained: Retained,
     /// The first and the latest sample of the current stall, in which rows are pending and no replica is seen to
     /// publish. `oldest_pending_age_ms` ignores republished rows, so only this detects that they are stuck.
     #[serde(skip)]
@@ -112,8 +115,10 @@ pub(crate) enum State {
     NoPublisher,
     Behind,
     OverdueTimers,
+    RetainedWal,
     FailedRows,
     OverduePartitions,
+    FullNotifyQueue,
     PublisherUnknown,
     CatchingUp,
     UpToDate,
@@ -133,10 +138,32 @@ impl State {
             Self::OverdueTimers => "overdue timers",
             Self::FailedRows => "failed rows",
             Self::OverduePartitions => "overdue partitions",
+            Self::RetainedWal => "retained WAL",
+            Self::FullNotifyQueue => "filling NOTIFY queue",
             Self::PublisherUnknown => "publisher unknown",
             Self::CatchingUp => "catching up",
             Self::UpToDate => "up to date",
         }
+    }
+
+    /// Failed rows have one finding for all outboxes, whatever their states are.
+    pub(super) fn kind(self) -> Option<Kind> {
+        Some(match self {
+            Self::Unreachable => Kind::Unreachable,
+            Self::BrokenBridge => Kind::BrokenBridge,
+            Self::StoppedStream => Kind::StoppedStream,
+            Self::Gap => Kind::OutboxGap,
+            Self::Drift => Kind::SchemaDrift,
+            Self::Paused => Kind::OutboxPaused,
+            Self::NoPublisher => Kind::NoPublisher,
+            Self::Behind => Kind::OutboxBehind,
+            Self::OverdueTimers => Kind::OverdueTimers,
+            Self::OverduePartitions => Kind::OverduePartitions,
+            Self::RetainedWal => Kind::RetainedWal,
+            Self::FullNotifyQueue => Kind::FullNotifyQueue,
+            Self::PublisherUnknown => Kind::PublisherUnknown,
+            Self::FailedRows | Self::CatchingUp | Self::UpToDate => return None,
+        })
     }
 
     pub(crate) fn is_healthy(self) -> bool {
@@ -158,8 +185,10 @@ impl Outbox {
             (backlog.stream.as_ref().is_some_and(|stream| !stream.is_active), State::NoPublisher),
             (backlog.stream.as_ref().is_some_and(connector::Status::is_late), State::Behind),
             (backlog.has_overdue_timer, State::OverdueTimers),
+            (backlog.retained.wal.is_some(), State::RetainedWal),
             (self.failed_rows() > 0, State::FailedRows),
             (backlog.has_overdue_partition, State::OverduePartitions),
+            (backlog.retained.notifications.is_some(), State::FullNotifyQueue),
             (!backlog.sees_replicas, State::PublisherUnknown),
             (
                 backlog
@@ -214,7 +243,12 @@ impl Reader {
             history.pending.record(known.map(|backlog| backlog.pending as f64));
             history.oldest_seconds.record(known.map(|backlog| backlog.oldest_pending_age_ms as f64 / 1000.0));
             history.rows_per_second.record(known.and_then(Backlog::rows_per_second));
-            self.previous.push(Outbox { name: database.name.clone(), backlog, history });
+            self.previous.push(Outbox {
+                name: database.name.clone(),
+                database: database.clone(),
+                backlog,
+                history,
+            });
         }
         self.previous.clone()
     }
@@ -236,6 +270,7 @@ async fn read_backlog(
     let gauges = outbox::gauges(&mut client).await?;
     let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
     let stream = connector::status(&client).await?;
+    let retained = retained(&client).await?;
     let rows = client.query_typed_one(RETRIES_AND_TOPICS, &[]).await?;
     let has_overdue_timer = rows.try_get("sees_timers")?
         && timers::list(&client, "", 1).await?.iter().any(|timer| timer.is_overdue);
@@ -289,5 +324,6 @@ async fn read_backlog(
         bridges,
         stream,
         drift,
+        retained,
     }))
 }

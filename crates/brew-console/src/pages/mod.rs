@@ -26,7 +26,7 @@ use operations::Pool;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    monitor::{Finding, INTERVAL, MAX_INTERVAL, pause_after},
+    monitor::{Finding, INTERVAL, Kind, MAX_INTERVAL, pause_after},
     problem::{Problem, Result},
     state::{App, Console},
 };
@@ -61,7 +61,11 @@ impl Attention {
             && last.result.as_ref().is_ok_and(|report| report.missing + report.stale > 0)
         {
             let summary = format!("{}: events missing from Kafka, or stale there", last.input.name);
-            findings.push(Finding::problem(summary, "brewctl outbox verify --since 1h", "/health"));
+            let command = format!(
+                "brewctl outbox verify --since 1h{}",
+                console.monitor.advisor.for_outbox(&last.input)
+            );
+            findings.push(Finding::new(Kind::MissingFromKafka, summary, command));
         }
         Self { findings }
     }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::{Frame, Rendered, chart::chart, encoded, grouped, html, polled};
 use crate::{
-    monitor::{Backlog, Outbox, Samples},
+    monitor::{Backlog, Consumer, Outbox, Samples},
     problem::Result,
     state::App,
 };
@@ -55,6 +55,19 @@ impl Figures {
             (outbox.state().is_healthy(), Some(outbox.state()).filter(|state| !state.is_healthy()))
         });
         all
+    }
+
+    fn consumers(&self) -> Vec<&Consumer> {
+        let mut all = Vec::from_iter(&self.samples.consumers.all);
+        all.sort_by_key(|consumer| !consumer.is_broken());
+        all
+    }
+
+    /// The charts of healthy outboxes must not push a broken consumer out of sight.
+    fn leads_with_consumers(&self) -> bool {
+        let consumers = &self.samples.consumers;
+        let is_broken = consumers.all.iter().any(Consumer::is_broken) || !consumers.newcomers.is_empty();
+        is_broken && self.sorted().iter().all(|outbox| outbox.state().is_healthy())
     }
 }
 

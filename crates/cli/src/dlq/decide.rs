@@ -66,10 +66,16 @@ impl Decision {
     }
 }
 
+/// The objections that the operator has overruled.
+pub(super) struct Waivers {
+    pub(super) out_of_order: bool,
+    pub(super) even_if_pruned: bool,
+}
+
 pub(super) async fn redrive(
     decision: Decision,
     force: Force,
-    out_of_order: bool,
+    Waivers { out_of_order, even_if_pruned }: Waivers,
 ) -> anyhow::Result<ExitCode> {
     let selected = decision.open().await?;
     for Selected { entries, queue } in &selected {
@@ -78,6 +84,12 @@ pub(super) async fn redrive(
             bail!(
                 "{}; pass --out-of-order if that is harmless, also for the topic's readers without an inbox, which \
                  get a duplicate",
+                printable(&why)
+            );
+        }
+        if !even_if_pruned && let Some(why) = queue.pruning_objection(entries).await? {
+            bail!(
+                "{}; check its data, and then discard the dead letter, or pass --even-if-pruned",
                 printable(&why)
             );
         }

@@ -1,6 +1,6 @@
 //! `brewctl dlq list` and `brewctl dlq show`.
 
-use std::process::ExitCode;
+use std::{collections::BTreeMap, process::ExitCode};
 
 use anyhow::{Context, ensure};
 use cli_common::output::{field, line, note, printable, table};
@@ -8,12 +8,14 @@ use comfy_table::{ColumnConstraint, ContentArrangement};
 use events::{Place, header};
 use messaging::{DeadLetter, read_from};
 use operations::{
+    Database,
     dead_letters::{Queue, TIMEOUT, position},
     internal::batches,
 };
+use outbox::internal::shell_word;
 use serde_json::json;
 
-use crate::target::Target;
+use crate::{offer::offer, target::Target};
 
 use super::QueueSelector;
 
@@ -57,12 +59,14 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
     let mut listed = 0;
     // The JSON array is printed as it is read. An element waits here until it is known whether a comma follows.
     let mut unprinted = "[".to_owned();
+    let mut inboxes = BTreeMap::new();
     for queue in &mut queues {
         for batch in batches(&queue.select(|_| true)) {
             let letters = queue.load(batch).await?;
             if !json {
                 listed += letters.len();
                 show_table(queue, &letters);
+                inboxes.insert(queue.consumer.clone(), queue.database.clone());
                 continue;
             }
             for letter in &letters {
@@ -85,7 +89,26 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
             note(printable(&format!("{aggregate} is blocked in {} by {count} {holders}", queue.consumer)));
         }
     }
+
+    if !inboxes.is_empty() {
+        offer_decisions(selector, &inboxes).await;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// `inboxes` has the database of each consumer.
+async fn offer_decisions(selector: &QueueSelector, inboxes: &BTreeMap<String, Database>) {
+    let advisor = selector.databases.advisor().await;
+    for (consumer, inbox) in inboxes {
+        let mut options = format!(" --of {}{}", shell_word(consumer), advisor.for_inbox(inbox));
+        options.extend(selector.topic.iter().map(|topic| format!(" --topic {}", shell_word(topic))));
+
+        offer(
+            "send them again once the cause is fixed, which the topic's other readers see as duplicates",
+            &format!("brewctl dlq redrive{options} --all"),
+        );
+        offer("give them up for good", &format!("brewctl dlq discard{options} --all --why REASON"));
+    }
 }
 
 fn show_table(queue: &Queue, letters: &[DeadLetter]) {

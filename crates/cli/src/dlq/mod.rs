@@ -41,6 +41,9 @@ pub(crate) enum Command {
         /// Redrive skipped events although their keys have newer records.
         #[arg(long)]
         out_of_order: bool,
+        /// Redrive skipped events although the consumer may have applied them, and pruned their ids since.
+        #[arg(long)]
+        even_if_pruned: bool,
     },
     /// Discard dead letters permanently and unblock their aggregates.
     #[command(alias = "skip")]
@@ -130,8 +133,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { selector, json } => inspect::list(&selector, json).await,
         Command::Show(args) => inspect::show(args).await,
-        Command::Redrive { decision, force, out_of_order } => {
-            decide::redrive(decision, force, out_of_order).await
+        Command::Redrive { decision, force, out_of_order, even_if_pruned } => {
+            decide::redrive(decision, force, decide::Waivers { out_of_order, even_if_pruned }).await
         }
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,

@@ -8,8 +8,8 @@ use operations::{
     Database,
     actions::{Action, Outcome},
     internal::{
-        Control, WaitingSelection, control_consumer, control_in_database, decide_held_keys, decide_waiting,
-        export_waiting, retire_topic, unserved_topics,
+        Control, Session, WaitingSelection, control_consumer, control_in_database, decide_held_keys,
+        decide_waiting, discard_missing, export_waiting, retire_topic, unserved_topics, watches,
     },
 };
 use serde_json::json;
@@ -86,8 +86,11 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
     }
     let database = change.selector.database_to_change().await?;
     let Consumer { name, status } = change.selector.one(&database).await?;
+    let is_watched = watches::find(Session::new(&database.open().await?, &name)).await?.is_some();
+    let discards_missing =
+        is_watched && action == Action::Discard && !status.is_registered && status.waiting() == 0;
     ensure!(
-        status.is_registered || status.waiting() > 0,
+        status.is_registered || status.waiting() > 0 || discards_missing,
         "{name} is not registered by inbox-receiver; resolve its dead letters with `brewctl dlq`"
     );
 
@@ -95,7 +98,12 @@ pub(super) async fn decide(decision: Decision, action: Action) -> anyhow::Result
     let ids = (!all && keys.is_none()).then_some(ids.as_slice());
     let selection = WaitingSelection { consumer: Some(&name), ids, keys };
     let decider = change.attribution.decider();
-    let mut outcomes = decide_waiting(&database, selection, action, decider, change.dry_run).await?;
+    let mut outcomes = if discards_missing {
+        ensure!(ids.is_none(), "select missing events with --key or --all");
+        discard_missing(&database, &name, keys, decider, change.dry_run).await?
+    } else {
+        decide_waiting(&database, selection, action, decider, change.dry_run).await?
+    };
 
     // Only this step needs Kafka. If it fails, the changes above are still printed.
     let decide_dead_letters = async {

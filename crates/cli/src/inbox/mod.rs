@@ -1,5 +1,6 @@
 //! `brewctl inbox`: the commands for the operators and authors of consumers.
 
+mod advice;
 mod change;
 mod selector;
 mod status;
@@ -15,7 +16,7 @@ use crate::target::Target;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Show each consumer's waiting events, missing events and gaps, and whether it is paused.
+    /// Show each consumer's members, lag, waiting events, missing events and gaps, and offer the repairs.
     #[command(aliases = ["list", "parked"])]
     Status(status::Args),
     /// Register a consumer that has its own Kafka client, so that the console finds the events that it skips.
@@ -28,7 +29,7 @@ pub(crate) enum Command {
     /// Try failed events again now. The later events of their keys follow once they are applied.
     #[command(alias = "retry")]
     Redrive(change::Decision),
-    /// Give up on failed events permanently. The later events of their keys go ahead without them.
+    /// Give up on failed or missing events permanently. The later events of their keys go ahead without them.
     #[command(alias = "skip")]
     Discard(change::Decision),
     /// Stop a receiver's deliveries. New events stay in Kafka.
@@ -41,7 +42,7 @@ pub(crate) enum Command {
     ///
     /// Refuses while the group has members, or while events are waiting.
     Retire {
-        /// Retire only this topic of a receiver. The receivers can keep running without it.
+        /// Retire only this topic of a receiver or a Rust consumer, which can keep running without it.
         #[arg(long)]
         topic: Option<String>,
         #[command(flatten)]

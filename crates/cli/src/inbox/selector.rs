@@ -19,7 +19,7 @@ pub(crate) struct ConsumerSelector {
     #[arg(long, value_name = "NAME")]
     pub(super) of: Option<String>,
     #[command(flatten)]
-    databases: Selector,
+    pub(super) databases: Selector,
 }
 
 pub(super) struct Consumer {

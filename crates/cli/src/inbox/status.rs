@@ -2,19 +2,25 @@
 
 use std::{process::ExitCode, time::Duration};
 
+use anyhow::Context;
 use cli_common::output::{field, line, note, printable, table};
 use comfy_table::ContentArrangement;
 use operations::{
-    Pool,
+    Database, Pool,
     failures::{Cause, Failure},
     internal::{
-        ConsumerStatus, NO_PROOF_ADVICE, Session, waiting_failures,
-        watches::{self, Registration, Unchecked},
+        ConsumerStatus, GroupState, NO_PROOF_ADVICE, Session, describe_pause, merge_gaps, waiting_failures,
+        watches::{self, Registration, Unchecked, Watch},
     },
 };
+use outbox::internal::shell_word;
 use serde::Serialize;
+use tokio::time::timeout;
 
-use super::selector::ConsumerSelector;
+use super::{advice::Advice, selector::ConsumerSelector};
+
+/// The inbox must be shown also while Kafka is down.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -44,6 +50,8 @@ struct WatchReport {
     unchecked: Option<Unchecked>,
     missing: usize,
     missing_events: Vec<SkippedEvent>,
+    #[serde(skip)]
+    watch: Watch,
 }
 
 #[derive(Serialize)]
@@ -67,12 +75,12 @@ impl WatchReport {
             unchecked: watch.unchecked(),
             missing: watch.missing,
             missing_events: events.collect(),
-            registration: watch.registration,
+            registration: watch.registration.clone(),
+            watch,
         }))
     }
 
     fn show(&self) {
-        field("group", &self.registration.group);
         if let Some(Unchecked { reason, .. }) = &self.unchecked {
             field("unchecked", reason);
         }
@@ -137,21 +145,70 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else if reports.is_empty() {
         note("no consumer is registered in this database");
     } else {
-        reports.iter().for_each(show);
+        for report in &reports {
+            explain(&args.selector, &database, Session::new(&client, &report.consumer), report).await?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(Report { consumer, status, events, watch }: &Report) {
-    let ConsumerStatus { parked, retrying, queued, bytes, keys_behind_dead_letters, .. } = *status;
+/// Shows `report` with what Kafka knows about the consumer, and offers the repairs.
+async fn explain(
+    selector: &ConsumerSelector,
+    database: &Database,
+    session: Session<'_>,
+    report: &Report,
+) -> anyhow::Result<()> {
+    let status = &report.status;
+    let watch = report.watch.as_ref().map(|report| &report.watch);
+    let read_group = async {
+        let kafka = selector.kafka(database)?;
+        let read = GroupState::read(session, &kafka, status, watch.map(|watch| &watch.registration));
+        anyhow::Ok(timeout(GROUP_TIMEOUT, read).await.context("Kafka does not answer")??)
+    };
+    let group = read_group.await;
+    let pause = if status.is_paused { describe_pause(session).await? } else { None };
+    let options = selector.databases.advisor().await.for_inbox(database);
+    let advice = Advice { options: format!(" --of {}{options}", shell_word(&report.consumer)) };
+
+    show_state(report, pause.as_deref());
+    match &group {
+        Ok(group) => show_group(group),
+        Err(error) => field("group", &format!("unknown: {error:#}")),
+    }
+    show_inbox(report, &advice.options);
+
+    advice.on_status(status);
+    watch.iter().for_each(|watch| advice.on_watch(watch, status));
+    group.iter().for_each(|group| advice.on_group(group, status, watch));
+    line("");
+    Ok(())
+}
+
+fn show_state(Report { consumer, status, watch, .. }: &Report, pause: Option<&str>) {
     let registration = match watch {
         Some(_) => "watched",
         None if status.is_registered => "registered",
         None => "not registered",
     };
     field("consumer", consumer);
-    field("state", if status.is_paused { "paused" } else { registration });
+    field("state", if status.is_paused { pause.unwrap_or("paused") } else { registration });
     field("topics", &status.topics.join(", "));
+    status.receiver_problem.iter().for_each(|problem| field("not ready", problem));
+}
+
+fn show_group(GroupState { name, description, lags, expired, has_offsets, .. }: &GroupState) {
+    field("group", &format!("{name}{}", if *has_offsets { "" } else { ", which has no offsets" }));
+    field("members", &[description.members.len().to_string(), description.members.join(", ")].join("  "));
+    lags.iter().for_each(|(topic, lag)| field("lag", &format!("{lag} in {topic}")));
+    if *expired > 0 {
+        field("expired", &format!("Kafka has deleted {expired} record(s) before the group read them"));
+    }
+}
+
+/// `options` select the consumer and its database.
+fn show_inbox(Report { status, events, watch, .. }: &Report, options: &str) {
+    let ConsumerStatus { parked, retrying, queued, bytes, keys_behind_dead_letters, .. } = *status;
     field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
     watch.iter().for_each(WatchReport::show);
 
@@ -166,16 +223,16 @@ fn show(Report { consumer, status, events, watch }: &Report) {
     if keys_behind_dead_letters > 0 {
         field(
             "held keys",
-            &format!("{keys_behind_dead_letters} behind dead letters; see `brewctl dlq list`"),
+            &format!("{keys_behind_dead_letters} behind dead letters; see `brewctl dlq list{options}`"),
         );
     }
     for place in &status.held_offsets {
         field("retrying", &format!("{place}; see the consumer's log"));
     }
     if !status.is_registered {
-        field("dead letters", &format!("see `brewctl dlq list --of {consumer}`"));
+        field("dead letters", &format!("see `brewctl dlq list{options}`"));
     }
-    status.gaps.iter().for_each(|gap| field("gap", gap));
+    merge_gaps(&status.gaps).iter().for_each(|gap| field("gap", gap));
     status.pruning_problem.iter().for_each(|problem| field("not pruned", problem));
 
     if !events.is_empty() {
@@ -187,7 +244,6 @@ fn show(Report { consumer, status, events, watch }: &Report) {
     if parked + retrying > events.len() as i64 {
         note(format_args!("listed {} of {} failed events; see --count", events.len(), parked + retrying));
     }
-    line("");
 }
 
 fn show_events(events: &[FailedEvent]) {

@@ -1,7 +1,7 @@
 //! `brewctl inbox verify`, which compares a consumer group's offsets with its inbox.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     process::ExitCode,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -15,13 +15,17 @@ use operations::{
     dead_letters::{Subscription, TIMEOUT, consumed_topics},
     internal::{
         Comparison, Matching, Missing, Session, compare_inbox, consumer_statuses, covering, describe_events,
-        find_gaps, take_unjudged,
+        events_with_letters, find_gaps, merge_gaps, take_unjudged,
         watches::{self, Watch},
     },
     timestamp,
 };
+use outbox::internal::shell_word;
 
-use crate::selector::{Selector, announce_change};
+use crate::{
+    offer::offer,
+    selector::{Selector, announce_change},
+};
 
 const DEFAULT_AGE: Duration = Duration::from_hours(14 * 24);
 const LISTED_EVENTS: usize = 100;
@@ -93,14 +97,17 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let group = Group::new(&kafka, name)?;
     let mut topics = args.consumed_topics(&database, &kafka, name).await?;
     topics.extend(watch.iter().flat_map(|watch| watch.registration.topics.clone()));
+    topics.retain(|topic| watch.iter().all(|watch| !watch.registration.ignored_topics.contains(topic)));
     topics.sort();
     topics.dedup();
+    let options =
+        format!(" --of {}{}", shell_word(&args.of), args.databases.advisor().await.for_inbox(&database));
 
     let mut gaps = find_gaps(&client, &args.of, &group, name, &topics).await?;
     gaps.extend(watch.iter().flat_map(|watch| watch.gaps.clone()));
     if !gaps.is_empty() {
-        gaps.iter().for_each(|gap| line(printable(&format!("gap in {gap}"))));
-        line("Republish the lost events. Once a gap is recorded, `brewctl inbox accept-gap` clears it.");
+        merge_gaps(&gaps).iter().for_each(|gap| line(printable(&format!("gap in {gap}"))));
+        line("A gap is listed until `brewctl inbox accept-gap` clears it. Republish its events first.");
     }
 
     let committed = group.committed(&topics).await?;
@@ -117,7 +124,10 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         let topic = &subscription.topic;
         let mut found =
             compare_inbox(&client, &kafka, &subscription, &matching, &from, &committed.offsets).await?;
-        ensure!(!found.lacks_ids(), "the records of {topic} have no known id; pass --id-header");
+        ensure!(
+            !found.lacks_ids(),
+            "the records of {topic} have no known id; pass --id-header, or watch the consumer with --ignore-topic"
+        );
 
         let mut unjudged = BTreeMap::new();
         if args.since.is_none() {
@@ -155,18 +165,19 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         rewound.context("stop every member of the group, and wait for its session timeout")?;
         line(format_args!("rewound {name}; start the consumer"));
     } else if !missing.is_empty() {
-        if watch.is_some() {
-            let redrive = format!("brewctl dlq redrive --of {} --all", args.of);
-            line(format_args!(
-                "\nIf the consumer has skipped them, fix it, and run `{}`.",
-                printable(&redrive)
-            ));
-            line("After a restore, stop the consumer instead, and run this command again with --rewind.");
-        } else {
-            line(
-                "\nTo apply the missing events, stop the consumer, and run this command again with --rewind.",
-            );
+        let mut with_letters = BTreeSet::new();
+        if let Some(watch) = &watch {
+            with_letters = events_with_letters(session, &database, &kafka, &watch.registration).await?;
         }
+        let redrivable = missing.values().filter(|one| with_letters.contains(&one.event.id)).count();
+
+        line("");
+        if redrivable > 0 {
+            let purpose =
+                format!("send the {redrivable} with a dead letter again, once the consumer is fixed");
+            offer(&purpose, &format!("brewctl dlq redrive{options} --all"));
+        }
+        line("To apply all missing events, stop the consumer, and run this command again with --rewind.");
         line("They then take effect after their keys' newer events.");
         is_clean = false;
     }

@@ -5,9 +5,10 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::{Context, ensure};
 use cli_common::output::{line, note, printable};
 use operations::{
+    Databases,
     actions::Kind,
     find::{DEFAULT_DEPTH, Event, Search, find},
-    internal::EventState,
+    internal::{EventState, open_calls},
 };
 use tokio::time::{Instant, sleep};
 
@@ -51,6 +52,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         line(serde_json::to_string_pretty(&search)?);
     } else {
         search.events.iter().for_each(show);
+        show_open_calls(&databases, &args.id).await;
         note(format_args!("found {} event(s)", search.events.len()));
         // A consumer's offsets reveal it, and a new topic has none before its first record.
         let is_any_published = search.events.iter().any(|event| event.state == "published");
@@ -66,6 +68,18 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let failed = search.events.is_empty() || !search.problems.is_empty();
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// An order can wait for the payment provider although all of its events are applied.
+async fn show_open_calls(databases: &Databases, order: &str) {
+    let Some(payments) = databases.select(Some("payment-service"), "").ok().filter(|_| databases.is_shop())
+    else {
+        return;
+    };
+    match open_calls(&payments, order).await {
+        Ok(calls) => calls.iter().for_each(|call| line(printable(&format!("{:<10} {call}", "provider")))),
+        Err(error) => note(format_args!("error: {}", telemetry::chain(&error))),
+    }
 }
 
 fn require_applied(search: &Search, consumer: &str) -> anyhow::Result<()> {

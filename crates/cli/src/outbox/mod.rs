@@ -4,6 +4,7 @@ mod alias;
 mod control;
 mod explain;
 mod find;
+mod hindrance;
 mod list;
 mod parked;
 mod republish;
@@ -14,11 +15,17 @@ mod wait;
 
 use std::process::ExitCode;
 
-use ::outbox::{Selection, internal::superseded_topics};
+use ::outbox::{
+    Selection,
+    internal::{shell_word, superseded_topics},
+};
 use clap::{Args, Subcommand};
 use cli_common::selftest;
 use messaging::KafkaOptions;
-use operations::{Database, Databases};
+use operations::{
+    Database, Databases,
+    internal::{Advisor, url_word},
+};
 use tokio_postgres::Client;
 
 use crate::{
@@ -179,19 +186,29 @@ impl PipelineSelector {
         &self.outboxes.databases.target
     }
 
+    pub(crate) async fn advisor(&self) -> Advisor {
+        self.outboxes.databases.advisor().await
+    }
+
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         with_inboxes(with_added_services(self.outboxes.all().await?)?, &self.inbox_url)
     }
 }
 
 impl OutboxSelector {
-    /// Returns the command-line options that select this outbox. They are inserted into the commands that `brewctl`
-    /// suggests to the operator. The value of `--url` is left out, because it may contain a password.
+    /// Returns the options with which an advised command selects this outbox.
     fn option(&self) -> String {
-        let config = self.databases.target.config.as_ref().map(|path| format!("--config {}", path.display()));
-        let of = self.of.as_ref().or(self.databases.source.as_ref()).map(|of| format!("--of {of}"));
-        let url = self.url().map(|_| "--url ...".to_owned());
-        [config, of, url].into_iter().flatten().collect::<Vec<_>>().join(" ")
+        let mut options = self.databases.target.advisor().shared();
+        let name = self.of.as_ref().or(self.databases.source.as_ref());
+        options.extend(name.map(|name| format!(" --of {}", shell_word(name))));
+        let database = self.url().and_then(|url| Database::at(&url).ok());
+        options.extend(database.map(|database| format!(" --url {}", url_word(&database))));
+        options.trim_start().to_owned()
+    }
+
+    /// Returns `brewctl outbox SUBCOMMAND` for this outbox.
+    fn command(&self, subcommand: &str) -> String {
+        format!("brewctl outbox {subcommand} {}", self.option()).trim_end().to_owned()
     }
 
     /// `--of` and `--config` select an outbox by its name, and take precedence over a URL.
@@ -250,7 +267,7 @@ impl OutboxSelector {
     /// this variable.
     async fn all_for_status(&self) -> anyhow::Result<Databases> {
         if self.url().is_some()
-            && self.url() == std::env::var(OUTBOX_URL).ok()
+            && self.databases.url.is_none()
             && let Ok(Some(known)) = self.databases.target.explicit_databases().await
         {
             return Ok(known);

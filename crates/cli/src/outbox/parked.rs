@@ -2,17 +2,18 @@
 
 use std::process::ExitCode;
 
-use ::outbox::{Action, Parked};
+use ::outbox::{Action, Parked, internal::shell_word};
 use anyhow::Context;
 use clap::Args;
 use cli_common::output::{line, note, printable, table};
 use comfy_table::ContentArrangement;
+use events::internal::SendFailure;
 use operations::internal::reroute_objection;
 use serde_json::json;
 use tokio_postgres::Client;
 
 use super::OutboxSelector;
-use crate::{attribution::Attribution, force::Force};
+use crate::{attribution::Attribution, force::Force, offer::offer};
 
 /// The maximum number of rows that `brewctl outbox parked` lists. `--all` also reads the ids in pages of this size.
 const LIMIT: i64 = 1000;
@@ -68,7 +69,36 @@ pub(super) async fn list(selector: &OutboxSelector, json: bool) -> anyhow::Resul
         ]);
     }
     line(table);
+
+    offer_other_topic(selector, &found);
+    if found.iter().any(|row| row.parked) {
+        offer("send them again once the cause is fixed", &selector.command("redrive --all"));
+    }
+    offer("give them up, so that they never reach Kafka", &selector.command("discard --all --why REASON"));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Covers the rows of the first topic that is missing or invalid.
+fn offer_other_topic(selector: &OutboxSelector, rows: &[Parked]) {
+    let lacks_topic = |row: &&Parked| {
+        matches!(SendFailure::parse(&row.reason), SendFailure::MissingTopic | SendFailure::InvalidTopic)
+    };
+    let Some(Parked { topic, reason, .. }) = rows.iter().find(lacks_topic) else { return };
+
+    if SendFailure::parse(reason) == SendFailure::MissingTopic {
+        let options = selector.databases.target.advisor().shared();
+        offer(
+            "create the topic, if its name is right",
+            &format!("brewctl topics{options} --topic {}", shell_word(topic)),
+        );
+    }
+    let ids =
+        Vec::from_iter(rows.iter().filter(|row| row.topic == *topic).map(|row| row.outbox_id.to_string()));
+    let redrive = format!(r#"redrive {} --to-topic "${{TOPIC:?}}""#, ids.join(" "));
+    offer(
+        &format!("send the rows for {topic} to the topic in the variable TOPIC"),
+        &selector.command(&redrive),
+    );
 }
 
 fn as_json(row: &Parked) -> serde_json::Value {

@@ -12,11 +12,11 @@ use operations::{
 };
 use outbox::{
     bridge,
-    internal::{connector, lingering_writer, recent_overdue},
+    internal::{connector, lingering_writer, recent_overdue, retained},
 };
 use serde_json::json;
 
-use super::OutboxSelector;
+use super::{OutboxSelector, hindrance::Hindrance};
 
 /// Above this many pending rows, the reported number is an estimate unless `--count` is given.
 const MAX_EXACT_PENDING: i64 = 10_000;
@@ -31,6 +31,7 @@ struct Details {
     bridges: Vec<bridge::Status>,
     stream: Option<connector::Status>,
     warnings: Vec<String>,
+    hindrance: Option<Hindrance>,
 }
 
 /// Prints the status of every outbox that can be read. If any outbox cannot be read, returns an error after printing
@@ -48,7 +49,7 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
     ensure!(failures.is_empty() || !found.is_empty(), failures.join("\n"));
     let outboxes = found.len();
     if !json && !count && outboxes > MAX_LISTED {
-        found.retain(|(OutboxStatus { gauges, .. }, Details { bridges, stream, warnings })| {
+        found.retain(|(OutboxStatus { gauges, .. }, Details { bridges, stream, warnings, .. })| {
             gauges.pending + gauges.parked > 0
                 || !warnings.is_empty()
                 || gauges.paused
@@ -65,6 +66,12 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
         show_bridges(&all, &details);
         show_streams(&all, &details);
         show_warnings(&all, &details);
+
+        let hindrances = Vec::from_iter(details.iter().flat_map(|details| &details.hindrance));
+        if !hindrances.is_empty() {
+            let advisor = selector.databases.advisor().await;
+            hindrances.iter().for_each(|hindrance| hindrance.show(&advisor));
+        }
     }
     if all.len() < outboxes {
         let idle = outboxes - all.len();
@@ -95,7 +102,11 @@ async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(Outbox
 
     let mut warnings = Vec::from_iter(lingering_writer(&client).await?);
     warnings.extend(recent_overdue(&client).await?.into_iter().map(|finding| finding.found));
-    Ok(Some((outbox, Details { bridges, stream, warnings })))
+    let retained = retained(&client).await?;
+    warnings.extend(retained.wal.into_iter().chain(retained.notifications));
+
+    let hindrance = Hindrance::find(&client, database, &outbox.gauges).await?;
+    Ok(Some((outbox, Details { bridges, stream, warnings, hindrance })))
 }
 
 fn as_json((outbox, details): (&OutboxStatus, &Details)) -> serde_json::Value {

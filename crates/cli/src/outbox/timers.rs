@@ -44,6 +44,7 @@ pub(super) async fn list(List { selector, only, limit, json }: List) -> anyhow::
     } else if found.is_empty() {
         note("no timers are waiting");
     } else {
+        let is_late = found.iter().any(|timer| timer.is_overdue && timer.last_error.is_none());
         let mut table = table();
         table.set_header(["due at", "key", "aggregate", "topic", "type", "problem"]);
         for Timer { key, due_at, aggregate_id, topic, event_type, last_error, is_overdue } in found {
@@ -54,6 +55,11 @@ pub(super) async fn list(List { selector, only, limit, json }: List) -> anyhow::
             );
         }
         line(table);
+        if is_late {
+            note(
+                "a timer is overdue if no publisher runs, or if an open transaction has appended to its aggregate",
+            );
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

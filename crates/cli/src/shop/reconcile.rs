@@ -14,7 +14,7 @@ use operations::{
     timestamp,
 };
 
-use crate::attribution::Attribution;
+use crate::{attribution::Attribution, offer::offer, target::Target};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if a database still lacks something that another one has.")]
@@ -51,6 +51,13 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         line(serde_json::to_string_pretty(&reports)?);
     } else {
         reports.iter().for_each(show);
+    }
+    if args.dry_run && !args.json {
+        let options = Target { profile: args.profile.clone(), config: None }.advisor().profile();
+        offer(
+            "record that you have seen this list, which ends the alert",
+            &format!("brewctl reconcile{options} --why REASON"),
+        );
     }
     if !args.dry_run {
         for report in &reports {

@@ -13,7 +13,7 @@ use cli_common::internal::topic_name;
 use messaging::admin;
 use operations::{
     Database, Pool,
-    internal::{consumer_statuses, register_watch, watches::Registration, watches_in},
+    internal::{EmptyInbox, consumer_statuses, register_watch, watches::Registration, watches_in},
     topics::{PARTITIONS, TopicNames},
 };
 use tokio::{
@@ -195,7 +195,7 @@ async fn create_missing_topics(brokers: &str, topics: &[String]) -> anyhow::Resu
     Ok(())
 }
 
-/// Keeps the group and the id header of an earlier `brewctl inbox watch`.
+/// Keeps the group, the id header and the ignored topics of an earlier `brewctl inbox watch`.
 async fn watch(reader: &Reader, ignored_types: &[String], addresses: &Addresses) -> anyhow::Result<()> {
     let database = Database::at(&addresses.database.value)?;
     let mut earlier =
@@ -206,13 +206,20 @@ async fn watch(reader: &Reader, ignored_types: &[String], addresses: &Addresses)
         consumer: reader.consumer.clone(),
         group: earlier.as_ref().map_or(&reader.consumer, |earlier| &earlier.group).clone(),
         topics: reader.topics.clone(),
+        ignored_topics: earlier.iter().flat_map(|earlier| earlier.ignored_topics.clone()).collect(),
         id_header: earlier.map_or(events::header::EVENT_ID.to_owned(), |earlier| earlier.id_header),
         ignored_types: ignored_types.to_vec(),
         delay: WATCH_DELAY,
     };
     let kafka = kafka_options(&addresses.brokers.value)?;
-    register_watch(&database, &kafka, &registration, database::Decider { who: "brewctl dev", why: "" })
-        .await?;
+    register_watch(
+        &database,
+        &kafka,
+        &registration,
+        EmptyInbox::Accept,
+        database::Decider { who: "brewctl dev", why: "" },
+    )
+    .await?;
 
     note(format_args!("{:<9} {}: {}, watched", "consumer", reader.consumer, reader.topics.join(", ")));
     Ok(())

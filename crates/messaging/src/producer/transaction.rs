@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rdkafka::producer::{BaseProducer, Producer as _};
 
-use crate::{Error, KafkaOptions, login::Login};
+use crate::{Error, KafkaOptions, internal_topics::InternalTopic, login::Login};
 
 use super::{ACK_POLL_INTERVAL, Acks, Producer, throttle::Throttle};
 
@@ -43,7 +43,9 @@ impl Producer {
             });
         let ready = match initialized.await {
             Ok(()) => producer.refresh_topics(timeout).await,
-            Err(error) => Err(error),
+            Err(error) => {
+                Err(InternalTopic::Transactions.replication_problem(options).await.unwrap_or(error))
+            }
         };
         producer.retire_on_error(ready).await
     }

@@ -1,11 +1,11 @@
 //! Pauses, resumes, unwatches and retires a consumer, retires one of its topics, and accepts its gaps.
 
-use inbox::internal::{Session, consumer_status, watches};
+use inbox::internal::{Session, consumer_status, merge_gaps, watches};
 use messaging::{Group, KafkaOptions};
 use outbox::Decider;
 use tokio_postgres::types::Type;
 
-use super::open_migrated;
+use super::{can_read, open_migrated};
 use crate::{Database, Error, Result, dead_letters::consumer_names};
 
 const GROUPS: &str = "select $1 as name union select consumer_group from inbox_offsets where consumer = $1";
@@ -20,6 +20,18 @@ const ACCEPT_GAPS: &str = "
 const ACCEPT_UNCHECKED: &str = "
     update inbox_cursors set gap = null
      where consumer = $1 and format('%s/%s, from offset %s: %s', topic, partition, gap_start, gap) = any ($2)";
+
+/// A consumer that begins at the end never reads the records from before its watch.
+const BEFORE_WATCH: &str = "
+    select format('%s/%s, from offset %s: records from before the registration are not checked',
+                  topic, partition, next_offset)
+      from inbox_cursors where consumer = $1 and next_offset < judged_from order by topic, partition";
+
+const PASS_BEFORE_WATCH: &str =
+    "update inbox_cursors set next_offset = judged_from where consumer = $1 and next_offset < judged_from";
+
+const LAST_PAUSE: &str = "
+    select by_whom, why from inbox_decisions where (consumer, action) = ($1, 'pause') order by id desc limit 1";
 
 const UNWATCH: &str = "
     with cursors as (delete from inbox_cursors where consumer = $1),
@@ -101,7 +113,13 @@ pub async fn control_in_database(
     let watch = watches::find(session).await?;
     let unchecked = watch.as_ref().map(|watch| watch.gaps.clone()).unwrap_or_default();
     let missing = watch.as_ref().map_or(0, |watch| watch.missing);
-    let gaps = [status.gaps.as_slice(), &unchecked].concat().join("; ");
+    let mut gaps = [status.gaps.as_slice(), &unchecked].concat();
+    if control == Control::AcceptGap && watch.is_some() {
+        for row in session.query(BEFORE_WATCH, &[]).await? {
+            gaps.push(row.try_get(0)?);
+        }
+    }
+    let gaps = merge_gaps(&gaps).join("; ");
 
     let effect = match control {
         Control::Pause | Control::Resume if !status.is_registered => {
@@ -137,6 +155,7 @@ pub async fn control_in_database(
     };
     match control {
         Control::AcceptGap if watch.is_some() => {
+            session.query(PASS_BEFORE_WATCH, &[]).await?;
             session.query(ACCEPT_UNCHECKED, &[(&unchecked, Type::TEXT_ARRAY)]).await?
         }
         Control::Retire | Control::Unwatch if watch.is_some() => session.query(UNWATCH, &[]).await?,
@@ -149,7 +168,18 @@ pub async fn control_in_database(
     Ok(effect)
 }
 
-/// Removes `topic` from a receiver's registration and offsets, and returns a sentence about the effect.
+/// Names who has paused the consumer, and why. Returns `None` if this role may not read that.
+pub async fn describe_pause(session: Session<'_>) -> Result<Option<String>> {
+    if !can_read(session.client, "inbox_decisions").await? {
+        return Ok(None);
+    }
+    let describe = |row: &tokio_postgres::Row| {
+        Ok(outbox::internal::describe_pause(row.try_get("by_whom")?, row.try_get("why")?))
+    };
+    session.query(LAST_PAUSE, &[]).await?.first().map(describe).transpose()
+}
+
+/// Removes `topic` from a consumer's registration and offsets, and returns a sentence about the effect.
 pub async fn retire_topic(
     database: &Database,
     kafka: &KafkaOptions,
@@ -170,7 +200,7 @@ pub async fn retire_topic(
     let tx = database::session::begin(&mut client).await?;
     let session = Session::new(tx.client(), consumer);
     let status = consumer_status(session).await?;
-    if !status.is_registered || !status.topics.iter().any(|known| known == topic) {
+    if !status.topics.iter().any(|known| known == topic) {
         return refuse(format!(
             "no receiver has registered {topic} for {consumer}; see `brewctl inbox status`"
         ));

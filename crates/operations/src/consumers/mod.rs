@@ -3,6 +3,7 @@
 pub(crate) mod control;
 pub(crate) mod decide;
 pub(crate) mod export;
+pub(crate) mod group;
 pub(crate) mod results;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -67,10 +67,10 @@ pub struct Entry {
     origin_offset: i64,
     bytes: u32,
     pub(super) attempts: u32,
-    written_at: SystemTime,
+    pub(super) written_at: SystemTime,
     /// Whether the record only waits behind an earlier dead letter.
     pub(super) is_blocked: bool,
-    /// Whether the console wrote it, because the consumer had skipped a record that has a key.
+    /// Whether the console wrote it, because the consumer had skipped the record.
     pub(super) was_skipped: bool,
 }
 
@@ -92,7 +92,7 @@ impl Entry {
             attempts: 1,
             written_at: timestamp::parse(&letter.at).unwrap_or(UNIX_EPOCH),
             is_blocked: is_blocked_reason(&letter.reason),
-            was_skipped: letter.reason.starts_with(SKIPPED_REASON) && !received.key.is_empty(),
+            was_skipped: letter.reason.starts_with(SKIPPED_REASON),
         }
     }
 
@@ -146,10 +146,19 @@ pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<Ran
 }
 
 /// The result of [`read`].
-pub(super) struct Index {
-    pub(super) unresolved: Vec<Entry>,
+#[derive(Default)]
+pub(crate) struct Index {
+    pub(crate) unresolved: Vec<Entry>,
     /// The number of records that lack the headers of a dead letter.
     pub(super) ignored: usize,
+    pub(crate) healed: Vec<Healed>,
+}
+
+/// A checker's dead letter that only its event's id in the inbox resolves.
+pub(crate) struct Healed {
+    pub(crate) partition: i32,
+    pub(crate) offset: i64,
+    pub(crate) origin: String,
 }
 
 /// Returns the unresolved dead letters of `subscription`, in the order of their original records.
@@ -158,13 +167,14 @@ pub(super) struct Index {
 ///
 /// A receiver's event can commit late, and a blocked event can follow its predecessor without a redrive. Such a dead
 /// letter is resolved once its event is in the inbox, and it no longer holds its key.
-pub(super) async fn read(
+pub(crate) async fn read(
     client: &Client,
     kafka: &KafkaOptions,
     subscription: &Subscription,
 ) -> Result<Index> {
     let topic = subscription.dead_letter_topic();
     let mut all_ignored = 0;
+    let mut healed = Vec::new();
     let mut unresolved = BTreeMap::<Identity, Entry>::new();
     let mut reader = whole_topic(kafka, &topic).await?;
     let session = Session::new(client, &subscription.consumer);
@@ -190,9 +200,13 @@ pub(super) async fn read(
         let decided: Vec<i64> = decided.context("failed to read decisions")?.try_get(0)?;
         let decided = BTreeSet::from_iter(decided);
 
-        for (number, entry) in (0_i32..).zip(entries) {
+        for (number, (entry, origin)) in (0_i32..).zip(entries.into_iter().zip(origins)) {
             let has_healed = applied.contains(&number) && !holds.contains(&entry.first_position());
-            if !has_healed && !decided.contains(&i64::from(number)) {
+            let is_decided = decided.contains(&i64::from(number));
+            if has_healed && !is_decided && entry.was_skipped {
+                healed.push(Healed { partition: entry.partition, offset: entry.offset, origin });
+            }
+            if !has_healed && !is_decided {
                 unresolved.insert(entry.identity, entry);
             } else if unresolved.get(&entry.identity).is_some_and(|open| !open.is_newer_than(&entry)) {
                 unresolved.remove(&entry.identity);
@@ -202,7 +216,7 @@ pub(super) async fn read(
     if unresolved.values().any(|entry| entry.origin_offset != entry.identity.offset) {
         count_attempts(&mut unresolved, whole_topic(kafka, &topic).await?, subscription).await?;
     }
-    Ok(Index { unresolved: unresolved.into_values().collect(), ignored: all_ignored })
+    Ok(Index { unresolved: unresolved.into_values().collect(), ignored: all_ignored, healed })
 }
 
 /// This is a second pass, because the first one forgets each dead letter that was redriven.

@@ -98,6 +98,8 @@ pub struct Discovery {
     pub inboxes: Vec<(Database, String)>,
     /// Why databases could not be read. The other two lists are complete only if this one is empty.
     pub errors: Vec<Error>,
+    /// The first database that could not be read.
+    pub unread: Option<Database>,
 }
 
 impl Discovery {
@@ -165,6 +167,7 @@ pub async fn discover(databases: &Databases, topics: &[String]) -> Discovery {
         all.subscriptions.extend(found.subscriptions);
         all.inboxes.extend(found.inboxes);
         all.errors.extend(found.errors);
+        all.unread = all.unread.or(found.unread);
     }
     all.sorted()
 }
@@ -184,6 +187,7 @@ async fn discover_in(schemas: &[Database], databases: &Databases, topics: &[Stri
             timed_out = true;
             Err(Error::Unfinished(format!("{} gave no answer within {DISCOVERY_TIMEOUT:?}", schema.name)))
         });
+        found.unread = found.unread.or_else(|| added.is_err().then(|| schema.clone()));
         found.errors.extend(added.err());
         // After a failed connection, the pool returns the same error for the following schemas.
         found.errors.dedup_by_key(|error| telemetry::chain(error));

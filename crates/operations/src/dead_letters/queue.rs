@@ -8,7 +8,7 @@ use std::{
 use events::{EventId, Place, header};
 use inbox::{
     Action,
-    internal::{Session, escape_text},
+    internal::{Session, escape_text, watches},
 };
 use messaging::{
     DeadLetter, KafkaOptions, Offsets, RangeReader,
@@ -32,6 +32,7 @@ use crate::{
     failures, ranges,
     spool::hash,
     timestamp,
+    verify::inbox::oldest_id_time,
 };
 
 /// The default of `inbox.longest_replay_ms`.
@@ -87,7 +88,7 @@ impl Queue {
     pub async fn open(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
         let client = subscription.database.open().await?;
         let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
-        let Index { unresolved, ignored } = index::read(&client, kafka, subscription).await?;
+        let Index { unresolved, ignored, .. } = index::read(&client, kafka, subscription).await?;
         Ok(Self {
             topic: subscription.dead_letter_topic(),
             letters: Vec::new(),
@@ -185,7 +186,8 @@ impl Queue {
     pub async fn order_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
         let topic = self.event_topic.as_str();
         // `entries` are in the order of their offsets, and the last value for a key replaces the earlier ones.
-        let skipped = entries.iter().rev().filter(|entry| entry.was_skipped).map(|entry| entry.identity);
+        let skipped = entries.iter().rev().filter(|entry| entry.was_skipped && !entry.has_key(b""));
+        let skipped = skipped.map(|entry| entry.identity);
         let oldest: HashMap<_, _> =
             skipped.clone().map(|one| ((one.partition, one.key), one.offset)).collect();
         if oldest.is_empty() {
@@ -219,6 +221,36 @@ impl Queue {
             }
         }
         Ok(None)
+    }
+
+    /// Returns why a skipped event among `entries` needs `--even-if-pruned`: the consumer may have applied it without a
+    /// redrive, and pruned its id since.
+    #[doc(hidden)]
+    pub async fn pruning_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
+        if entries.iter().all(|entry| !entry.was_skipped) {
+            return Ok(None);
+        }
+
+        let session = Session::new(&self.client, &self.consumer);
+        let oldest_id = oldest_id_time(session).await?;
+        let mut missing = Vec::new();
+        if watches::find(session).await?.is_some() {
+            missing = watches::missing_events(session).await?;
+        }
+        // This spares a consumer that has skipped its very first event.
+        let is_freshly_missing = |entry: &Entry| {
+            entry.written_at.elapsed().unwrap_or_default() < watches::YOUNGEST_PRUNED
+                && missing.iter().any(|event| entry.event == Some(EventId(event.id)))
+        };
+
+        let mut skipped = entries.iter().filter(|entry| entry.was_skipped && !is_freshly_missing(entry));
+        Ok(skipped.find(|entry| oldest_id.is_none_or(|oldest| entry.written_at < oldest)).map(|entry| {
+            format!(
+                "the dead letter at {} is older than the oldest id of {}, which may have applied its event",
+                entry.position(),
+                self.consumer
+            )
+        }))
     }
 
     /// Returns a warning if one of `letters` is so old that another consumer may have pruned its id.

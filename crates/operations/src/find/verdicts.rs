@@ -32,7 +32,7 @@ pub(super) async fn add(
     kafka: &KafkaOptions,
     events: &mut [Event],
 ) -> Result<Vec<Error>> {
-    let Discovery { subscriptions, inboxes, mut errors } =
+    let Discovery { subscriptions, inboxes, mut errors, .. } =
         dead_letters::discover(databases, &dead_letters::topics(kafka).await?).await;
     for subscription in &subscriptions {
         errors.extend(add_or_skip(subscription, Evidence::DeadLetters(kafka), events).await);

@@ -25,7 +25,7 @@ use crate::{
     consumers::{consumer_statuses, require_migrated},
     dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
     failures::{self, Cause, Failure},
-    watch::watches_in,
+    watch::{cursors, start::PresumedStart, watches_in},
 };
 
 /// A plain retry would repeat the effects of a handler that lacks `inbox_accept`.
@@ -209,9 +209,26 @@ impl<'a> Outstanding<'a> {
         let has_dead_letters =
             |topic: &&String| all.contains(&events::topic::dead_letter(topic, &consumer.name));
 
-        consumer.topics.extend(all.iter().filter(has_dead_letters).cloned());
+        let mut topics = Vec::from_iter(all.iter().filter(has_dead_letters).cloned());
         let consumed = consumed_topics(self.kafka, consumer.group(), &all).await?;
-        consumer.topics.extend(consumed);
+        if consumer.status.is_none() {
+            topics.extend(consumed);
+        } else if topics.iter().any(|topic| !consumer.topics.contains(topic)) {
+            // A retired topic has no stored offset, but keeps its dead letter topic and its offsets in Kafka.
+            let group = self.reader.description(consumer.group()).await?;
+            topics.retain(|topic| !(consumed.contains(topic) && group.omits(topic)));
+        }
+
+        // A watched group is judged by its watch, and by what its members read besides.
+        if let Some(Watch { registration, .. }) = &consumer.watch
+            && topics.iter().any(|topic| !registration.topics.contains(topic))
+        {
+            let assigned = self.reader.assigned_topics(&registration.group).await?;
+            topics.retain(|topic| assigned.as_ref().is_none_or(|assigned| assigned.contains(topic)));
+            topics.retain(|topic| !registration.ignored_topics.contains(topic));
+        }
+
+        consumer.topics.extend(topics);
         consumer.topics.sort();
         consumer.topics.dedup();
         Ok(())
@@ -226,9 +243,12 @@ impl<'a> Outstanding<'a> {
         }
 
         for topic in self.unfinished_topics(consumer, ends).await? {
-            let advice = match self.reader.has_members(consumer.group()).await {
-                Ok(true) => "the consumer is running, so check that its handler answers".to_owned(),
-                Ok(false) => format!("start the consumer, or {if_unused}"),
+            let advice = match self.reader.description(consumer.group()).await {
+                Ok(group) if group.omits(&topic) => {
+                    "no member of its group reads that topic; see `brewctl inbox status`".to_owned()
+                }
+                Ok(group) if group.members.is_empty() => format!("start the consumer, or {if_unused}"),
+                Ok(_) => "the consumer is running, so check that its handler answers".to_owned(),
                 Err(error) => telemetry::chain(&error),
             };
             obstacles.push(Obstacle::passing(format!("{name}: has not finished reading {topic}; {advice}")));
@@ -259,7 +279,7 @@ impl<'a> Outstanding<'a> {
     async fn unfinished_topics(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<String>> {
         let offsets = match consumer.status {
             Some(_) => self.stored_offsets(consumer).await?,
-            None => Group::new(self.kafka, consumer.group())?.committed(&consumer.topics).await?.offsets,
+            None => self.committed_offsets(consumer).await?,
         };
 
         let mut unfinished = Vec::new();
@@ -276,6 +296,21 @@ impl<'a> Outstanding<'a> {
             }
         }
         Ok(unfinished)
+    }
+
+    /// Passes the records from before a watch, once an operator has accepted that the consumer does not read them.
+    async fn committed_offsets(&mut self, consumer: &Consumer<'_>) -> Result<Offsets> {
+        let group = Group::new(self.kafka, consumer.group())?;
+        let committed = group.committed(&consumer.topics).await?.offsets;
+        if consumer.watch.is_none() {
+            return Ok(committed);
+        }
+
+        let client = self.pool.take(consumer.database).await?;
+        let session = Session::new(&client, &consumer.name);
+        let accepted = cursors::offsets_by(session, |cursor| cursor.offset.min(cursor.judged_from)).await?;
+        self.pool.give_back(consumer.database, client);
+        Ok(PresumedStart::Offsets(accepted).fill(&group, &consumer.topics, &committed).await?)
     }
 
     async fn stored_offsets(&mut self, consumer: &Consumer<'_>) -> Result<Offsets> {

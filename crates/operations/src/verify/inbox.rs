@@ -89,7 +89,7 @@ pub struct Comparison {
     /// The event types of those records.
     pub applied_types: BTreeSet<String>,
     /// The offset of the first of those records in each partition.
-    pub(crate) first_applied: BTreeMap<i32, i64>,
+    pub first_applied: BTreeMap<i32, i64>,
     /// The number of records that are stored as a receiver's waiting events.
     pub waiting: u64,
     /// The number of records that were not checked.
@@ -113,6 +113,16 @@ impl Comparison {
     /// Whether there were records, and none of them had an id.
     pub fn lacks_ids(&self) -> bool {
         self.without_id > 0 && self.applied == 0 && self.waiting == 0 && self.missing.is_empty()
+    }
+
+    /// Forgets the missing events from before the consumer began to read their partition, as one that begins at the end
+    /// leaves them. `first_applied` has the earliest applied offsets that were ever seen, and `first_id` is the
+    /// result of [`after_oldest_id`].
+    pub fn forget_before_start(&mut self, first_applied: &BTreeMap<i32, i64>, first_id: &Offsets) {
+        self.missing.retain(|Place { topic, partition, offset }, _| {
+            *offset >= first_id.get(topic, *partition)
+                || first_applied.get(partition).is_none_or(|first| first <= offset)
+        });
     }
 
     fn add_applied(&mut self, record: &Received) {
@@ -236,11 +246,7 @@ pub(crate) async fn oldest_id_time(session: Session<'_>) -> Result<Option<System
 }
 
 /// The first offsets whose records are newer than the inbox's oldest id. Their ids cannot have been pruned.
-pub(crate) async fn after_oldest_id(
-    session: Session<'_>,
-    group: &Group,
-    topics: &[String],
-) -> Result<Offsets> {
+pub async fn after_oldest_id(session: Session<'_>, group: &Group, topics: &[String]) -> Result<Offsets> {
     let Some(oldest) = oldest_id_time(session).await? else { return Ok(group.ends(topics).await?) };
     let unix_ms = oldest.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
     Ok(group.at_time(topics, unix_ms).await?)

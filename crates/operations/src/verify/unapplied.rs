@@ -15,8 +15,8 @@ use crate::{Result, watch::cursors};
 /// Removes the events that may have been applied before the consumer adopted the inbox, or whose ids may have been
 /// pruned. Returns the removed events, unless a watch has passed them.
 ///
-/// Such events are older than the inbox's oldest id, or come before their partition's first applied record. Before a
-/// watch's cursors, only the events that the console has reported are missing.
+/// Such events are older than the inbox's oldest id, or come before their partition's first applied record. Among the
+/// records that a watch has judged, only those that the console has reported are missing.
 pub async fn take_unjudged(
     session: Session<'_>,
     group: &Group,
@@ -30,9 +30,11 @@ pub async fn take_unjudged(
 
     let newer_than_inbox = after_oldest_id(session, group, std::slice::from_ref(topic)).await?;
     let mut checked = Offsets::default();
+    let mut watched_from = Offsets::default();
     let mut reported = Vec::new();
     if watch.is_some() {
         checked = cursors::offsets(session).await?;
+        watched_from = cursors::offsets_by(session, |cursor| cursor.judged_from).await?;
         reported = watches::missing_events(session).await?;
     }
 
@@ -41,7 +43,11 @@ pub async fn take_unjudged(
     let is_uncertain = |place: &Place, missing: &mut Missing| {
         let first_applied = found.first_applied.get(&place.partition).copied().unwrap_or_default();
         let is_early = place.offset < first_applied.max(newer_than_inbox.get(topic, place.partition));
-        let is_unproved = is_checked(place) || is_early && watch.is_none_or(Watch::may_meet_pruned_ids);
+        let is_unproved = if place.offset < watched_from.get(topic, place.partition) {
+            is_early
+        } else {
+            is_checked(place) || is_early && watch.is_none_or(Watch::may_meet_pruned_ids)
+        };
         is_unproved && reported.iter().all(|event| event.id != missing.event.id)
     };
     Ok(found.missing.extract_if(.., is_uncertain).filter(|(place, _)| !is_checked(place)).collect())

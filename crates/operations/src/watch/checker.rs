@@ -21,6 +21,7 @@ use tokio_postgres::types::Type;
 use super::{
     cursors,
     history::{History, NOTES_PER_DELAY},
+    missing::forget_resolved,
     round::Round,
 };
 use crate::{Database, Error, Pool, Result};
@@ -87,7 +88,7 @@ impl Checker {
         // In the other order, another console could move a cursor past the end that this round knows.
         let cursors = cursors::read(session).await?;
         let logs = history.update().await?;
-        watches::forget_resolved(session).await?;
+        forget_resolved(session, &self.database, &self.kafka, registration).await?;
 
         if let Some(due) = history.due() {
             let _permit = self.comparisons.acquire().await;
@@ -108,7 +109,8 @@ impl Checker {
                 is_complete &= round.check_topic(topic, &logs).await?;
             }
             let age = is_complete.then(|| due.at.elapsed().as_secs_f64());
-            let problem = history.without_offset(due, &logs).or(history.unwatched_topic().await?);
+            let problem =
+                history.without_offset(due, &logs, &round.cursors).or(history.unwatched_topic().await?);
             report(session, problem.as_deref(), age).await?;
             if !is_complete {
                 pause = Duration::ZERO;

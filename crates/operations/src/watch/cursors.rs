@@ -28,11 +28,11 @@ const MOVE: &str = "
      where (consumer, topic, partition, next_offset) = ($1, $2, $3, $8)";
 
 #[derive(Clone, Copy)]
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     pub(super) topic_id: Option<Uuid>,
-    pub(super) offset: i64,
+    pub(crate) offset: i64,
     /// No record before this offset becomes a dead letter.
-    pub(super) judged_from: i64,
+    pub(crate) judged_from: i64,
 }
 
 impl Cursor {
@@ -78,12 +78,12 @@ pub(super) async fn read(session: Session<'_>) -> Result<BTreeMap<TopicPartition
 
 /// The first offsets that the checker has yet to judge.
 pub(crate) async fn offsets(session: Session<'_>) -> Result<Offsets> {
+    offsets_by(session, |cursor| cursor.offset.max(cursor.judged_from)).await
+}
+
+pub(crate) async fn offsets_by(session: Session<'_>, offset: fn(&Cursor) -> i64) -> Result<Offsets> {
     let cursors = read(session).await?;
-    let first_unjudged = |cursor: &Cursor| cursor.offset.max(cursor.judged_from);
-    Ok(cursors
-        .iter()
-        .map(|(name, cursor)| (name.topic.as_str(), name.partition, first_unjudged(cursor)))
-        .collect())
+    Ok(cursors.iter().map(|(name, cursor)| (name.topic.as_str(), name.partition, offset(cursor))).collect())
 }
 
 /// How a cursor gets to a new position.

@@ -1,6 +1,9 @@
 //! Remembers a watched group's offsets for one delay, because some clients commit an offset before the transaction.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Instant,
+};
 
 use inbox::internal::watches::Registration;
 use messaging::{
@@ -8,7 +11,11 @@ use messaging::{
     internal::{PartitionLog, TopicPartition},
 };
 
-use super::{Logs, cursors::committed, survey};
+use super::{
+    Logs,
+    cursors::{Cursor, committed},
+    survey,
+};
 use crate::Result;
 
 /// The group's offsets are noted this many times within the delay.
@@ -48,16 +55,24 @@ impl History {
 
     /// Describes a topic that the group's members read, and that the registration lacks.
     pub(super) async fn unwatched_topic(&self) -> Result<Option<String>> {
-        let Registration { group, topics, .. } = &self.registration;
+        let Registration { group, topics, ignored_topics, .. } = &self.registration;
         let assigned = self.group.assigned_topics(group).await?.unwrap_or_default();
-        let topic = assigned.iter().find(|topic| !topics.contains(topic));
-        Ok(topic.map(|topic| format!("the group {group} also reads {topic}; add it to the watch")))
+        let topic = assigned.iter().find(|topic| !topics.contains(topic) && !ignored_topics.contains(topic));
+        Ok(topic
+            .map(|topic| format!("the group {group} also reads {topic}; add it to the watch, or ignore it")))
     }
 
-    /// Describes a partition that has had records for the whole delay, and still has no committed offset.
-    pub(super) fn without_offset(&self, due: &Note, now: &Logs) -> Option<String> {
-        let mut with_records = due.logs.iter().filter(|(_, log)| log.start < log.end).map(|(name, _)| name);
-        let name = with_records.find(|name| now.get(*name).and_then(committed).is_none())?;
+    /// Describes a partition that has had unchecked records for the whole delay, and still has no committed offset.
+    pub(super) fn without_offset(
+        &self,
+        due: &Note,
+        now: &Logs,
+        cursors: &BTreeMap<TopicPartition, Cursor>,
+    ) -> Option<String> {
+        let first =
+            |name, log: &PartitionLog| cursors.get(name).map_or(0, |cursor| cursor.offset).max(log.start);
+        let mut with_records = due.logs.iter().filter(|(name, log)| first(*name, log) < log.end);
+        let (name, _) = with_records.find(|(name, _)| now.get(*name).and_then(committed).is_none())?;
         Some(format!(
             "the group {} has no offset in {}/{}",
             self.registration.group, name.topic, name.partition

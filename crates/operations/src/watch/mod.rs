@@ -6,8 +6,10 @@
 pub(crate) mod checker;
 pub(crate) mod cursors;
 mod history;
+pub(crate) mod missing;
 pub(crate) mod register;
 mod round;
+pub(crate) mod start;
 
 use std::collections::BTreeMap;
 

@@ -39,11 +39,23 @@ const REGISTER: &str = "
         on conflict (consumer) do update
        set (consumer_group, topics, id_header, ignored_types, delay_ms) = ($2, $3, $4, $5, $6)";
 
+const IGNORE_TOPICS: &str = "update inbox_watches set ignored_topics = $2 where consumer = $1";
+
+/// How a new watch treats an inbox that has no id of the consumer, although its group has passed events.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum EmptyInbox {
+    /// It may be the wrong database, where every applied event would look skipped.
+    Refuse,
+    /// The consumer has just adopted the inbox.
+    Accept,
+}
+
 /// Creates or replaces a watch, and returns warnings for the operator. No existing cursor moves.
 pub async fn register_watch(
     database: &Database,
     kafka: &KafkaOptions,
     registration: &Registration,
+    empty_inbox: EmptyInbox,
     decider: Decider<'_>,
 ) -> Result<Vec<String>> {
     let Registration { consumer, group: group_name, topics, .. } = registration;
@@ -67,9 +79,16 @@ pub async fn register_watch(
 
     let earlier = watches::find(session).await?.map(|watch| watch.registration);
     let has_ids = oldest_id_time(session).await?.is_some();
-    create_dead_letter_topics(kafka, registration).await?;
+    let mut losses = None;
     if earlier.as_ref() != Some(registration) {
-        let losses = compare_sample(&client, database, kafka, registration, &logs, has_ids).await?;
+        let sample = compare_sample(&client, database, kafka, registration, &logs).await?;
+        let may_be_empty = empty_inbox == EmptyInbox::Accept || earlier.is_some();
+        sample.check(database, registration, has_ids, may_be_empty)?;
+        losses = Some(sample.losses);
+    }
+
+    create_dead_letter_topics(kafka, registration).await?;
+    if let Some(losses) = losses {
         store(&mut client, registration, &logs, &losses, decider).await?;
     }
 
@@ -86,16 +105,52 @@ pub async fn register_watch(
     Ok(warnings)
 }
 
-/// Returns the positions of the recent events that are missing after an applied one. Fails if the consumer stores ids
-/// that Brew cannot derive, because every event would then seem to be missing.
+/// The result of comparing the newest records that the group has passed.
+#[derive(Default)]
+struct Sample {
+    applied: u64,
+    missing: usize,
+    /// The positions of the events that are missing after an applied one.
+    losses: Vec<Place>,
+}
+
+impl Sample {
+    /// Fails if every event would seem to be missing.
+    fn check(
+        &self,
+        database: &Database,
+        registration: &Registration,
+        has_ids: bool,
+        may_be_empty: bool,
+    ) -> Result<()> {
+        let Registration { consumer, id_header, .. } = registration;
+        let Self { applied, missing, .. } = self;
+        if *applied > 0 || *missing == 0 || !has_ids && may_be_empty {
+            return Ok(());
+        }
+
+        Err(Error::Invalid(if has_ids {
+            format!(
+                "the inbox of {consumer} has none of the last {missing} event(s) that its group has passed; the \
+                 consumer must pass the unchanged header {id_header} to inbox_accept, and use only this inbox"
+            )
+        } else {
+            format!(
+                "the inbox in {} has no id of {consumer}, although its group has passed events; pass the consumer's \
+                 database with --url, or --new-inbox if it has just adopted this inbox",
+                database.name
+            )
+        }))
+    }
+}
+
 async fn compare_sample(
     client: &Client,
     database: &Database,
     kafka: &KafkaOptions,
     registration: &Registration,
     logs: &Logs,
-    has_ids: bool,
-) -> Result<Vec<Place>> {
+) -> Result<Sample> {
     let Registration { consumer, topics, id_header, .. } = registration;
     let starts: Offsets =
         logs.iter().map(|(name, log)| (name.topic.as_str(), name.partition, log.start)).collect();
@@ -105,9 +160,7 @@ async fn compare_sample(
     let to: Offsets = passed.collect();
     let from = to.zip(&starts, |end, start| start.max(end - SAMPLE_RECORDS));
 
-    let mut applied = 0;
-    let mut missing = 0;
-    let mut losses = Vec::new();
+    let mut sample = Sample::default();
     for topic in topics {
         let subscription =
             Subscription { database: database.clone(), topic: topic.clone(), consumer: consumer.clone() };
@@ -115,24 +168,17 @@ async fn compare_sample(
             compare_inbox(client, kafka, &subscription, &Matching::of(registration), &from, &to).await?;
         if found.lacks_ids() {
             return Err(Error::Invalid(format!(
-                "the records of {topic} have no header {id_header}; pass --id-header"
+                "the records of {topic} have no header {id_header}; pass --id-header, or use --ignore-topic"
             )));
         }
-        applied += found.applied;
-        missing += found.missing.len();
+        sample.applied += found.applied;
+        sample.missing += found.missing.len();
         let follows_applied = |place: &Place| {
             found.first_applied.get(&place.partition).is_some_and(|first| *first < place.offset)
         };
-        losses.extend(found.missing.into_keys().filter(follows_applied));
+        sample.losses.extend(found.missing.into_keys().filter(follows_applied));
     }
-
-    if has_ids && applied == 0 && missing > 0 {
-        return Err(Error::Invalid(format!(
-            "the inbox of {consumer} has none of the last {missing} event(s) that its group has passed; the consumer \
-             must pass the unchanged header {id_header} to inbox_accept, and use only this inbox"
-        )));
-    }
-    Ok(losses)
+    Ok(sample)
 }
 
 async fn create_dead_letter_topics(kafka: &KafkaOptions, registration: &Registration) -> Result<()> {
@@ -157,7 +203,8 @@ async fn store(
     losses: &[Place],
     decider: Decider<'_>,
 ) -> Result<()> {
-    let Registration { consumer, group, topics, id_header, ignored_types, delay } = registration;
+    let Registration { consumer, group, topics, id_header, ignored_types, ignored_topics, delay } =
+        registration;
     let tx = database::session::begin(client).await?;
     let session = Session::new(tx.client(), consumer);
 
@@ -170,6 +217,13 @@ async fn store(
         (&delay_ms as _, Type::INT8),
     ];
     session.query(REGISTER, &values).await?;
+    // Any other watch also works before the migration `inbox_0012`.
+    if watches::find(session)
+        .await?
+        .is_some_and(|stored| stored.registration.ignored_topics != *ignored_topics)
+    {
+        session.query(IGNORE_TOPICS, &[(ignored_topics, Type::TEXT_ARRAY)]).await?;
+    }
 
     // A known topic's new partition is left to the checker, which starts at its beginning.
     let known = cursors::read(session).await?;
@@ -182,7 +236,8 @@ async fn store(
             .await?;
     }
 
-    let subject = format!("topics: {}; ignored types: {}", topics.join(" "), ignored_types.join(" "));
+    let mut subject = format!("topics: {}; ignored types: {}", topics.join(" "), ignored_types.join(" "));
+    subject.extend(ignored_topics.iter().map(|topic| format!("; ignored topic: {topic}")));
     audit(session, "watch", &subject, decider).await?;
     Ok(tx.commit().await?)
 }

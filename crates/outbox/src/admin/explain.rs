@@ -118,7 +118,10 @@ impl Explanation {
                 let why = self.last_error.as_deref().unwrap_or("no error was recorded");
                 format!("wait for the next retry, or fix the cause: {why}")
             }
-            _ if self.held_by.is_some() => "wait: a publisher has locked the row's shard".to_owned(),
+            _ if self.held_by.is_some() => {
+                "wait if brew-relay holds the lock; otherwise end that process with pg_terminate_backend"
+                    .to_owned()
+            }
             _ => "check that a publisher is running and ready (/readyz)".to_owned(),
         }
     }

@@ -12,4 +12,5 @@ pub(crate) mod kafka_problems;
 pub(crate) mod parked;
 pub(crate) mod rename;
 pub(crate) mod republish;
+pub(crate) mod retention;
 pub(crate) mod status;

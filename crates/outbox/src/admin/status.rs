@@ -65,6 +65,27 @@ pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
     })
 }
 
+/// Names who has paused the outbox, and why. Returns `None` if it is not paused.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn pause_reason(client: &Client) -> Result<Option<String>, Error> {
+    let sql =
+        "select paused_by, coalesce(paused_why, '') as why from outbox_control where paused_at is not null";
+    let describe =
+        |row: &tokio_postgres::Row| Ok(describe_pause(row.try_get("paused_by")?, row.try_get("why")?));
+    client.query_typed(sql, &[]).await?.first().map(describe).transpose()
+}
+
+/// Describes the pause of an outbox or of a consumer.
+#[must_use]
+pub fn describe_pause(who: &str, why: &str) -> String {
+    match why {
+        "" => format!("paused by {who:?}, who gave no reason"),
+        _ => format!("paused by {who:?}, with the reason {why:?}"),
+    }
+}
+
 /// Counts the rows by state.
 ///
 /// # Errors

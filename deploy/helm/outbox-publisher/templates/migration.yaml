@@ -41,6 +41,8 @@
   {{- $args := list "inbox" "watch" "--by=helm" (print "--of=" (.consumer | default $name)) }}
   {{- range .topics }}{{ $args = append $args (print "--topic=" .) }}{{ end }}
   {{- range .ignoreTypes }}{{ $args = append $args (print "--ignore-type=" .) }}{{ end }}
+  {{- range .ignoreTopics }}{{ $args = append $args (print "--ignore-topic=" .) }}{{ end }}
+  {{- if .newInbox }}{{ $args = append $args "--new-inbox" }}{{ end }}
   {{- range $flag, $value := dict "group" .group "id-header" .idHeader "delay" .delay }}
     {{- with $value }}{{ $args = append $args (printf "--%s=%s" $flag .) }}{{ end }}
   {{- end }}

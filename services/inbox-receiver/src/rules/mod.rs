@@ -302,6 +302,12 @@ impl Delivery {
             });
             self.pending.checks.push_back(id);
         }
+        if self.handler.is_down() {
+            self.handler.refusal = match answer.outcome {
+                Outcome::Unreachable => answer.text.clone(),
+                _ => "this receiver's log has its answer".to_owned(),
+            };
+        }
     }
 
     pub(crate) fn take_dead_letters(&mut self) -> Vec<DeadLetter> {

@@ -9,8 +9,8 @@ use outbox::{
     Error,
     bridge::Status,
     internal::{
-        WaitingTopic, lingering_writer, overdue_partitions, pending_source_rows, recent_kafka_problem,
-        recent_overdue,
+        WaitingTopic, lingering_writer, overdue_partitions, pause_reason, pending_source_rows,
+        recent_kafka_problem, recent_overdue,
         timers::{self, Timer},
         waiting_topics,
     },
@@ -37,10 +37,9 @@ const PUBLISHER_SESSIONS: &str = "
        and (select source = 'client' from pg_settings where name = 'application_name')";
 
 pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<(), Error> {
-    let paused =
-        texts(client, "select paused_by from outbox_control where paused_at is not null").await?.pop();
-    if let Some(by) = &paused {
-        report.problem(format_args!("the outbox was paused by {by:?}"), "brewctl outbox resume");
+    let paused = pause_reason(client).await?;
+    if let Some(reason) = &paused {
+        report.problem(format_args!("the outbox was {reason}"), "brewctl outbox resume");
     }
     for bridge in outbox::bridge::bridges(client).await?.iter().filter(|bridge| bridge.problem.is_none()) {
         check_bridge(client, bridge, report).await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use events::topic;
 use messaging::{
     admin,
-    internal::{forbids_topic_creation, topic_settings},
+    internal::{InternalTopic, forbids_topic_creation, topic_settings},
 };
 use relay::Delivery;
 
@@ -25,6 +25,8 @@ pub(super) async fn check(all: &Config, topics: &BTreeSet<String>, report: &mut 
         }
     };
     report.ok(format_args!("connected to {}", kafka.brokers));
+    check_internal_topics(all, report).await;
+
     for name in topics {
         let outbox = name.strip_prefix(&topic::progress(""));
         let expected = outbox.map(|_| topic::PROGRESS_PARTITIONS).or(all.topic_partitions.get(name).copied());
@@ -70,6 +72,19 @@ pub(super) async fn check(all: &Config, topics: &BTreeSet<String>, report: &mut 
                 );
             }
         }
+    }
+}
+
+async fn check_internal_topics(all: &Config, report: &mut Report) {
+    let kafka = &all.base.kafka;
+    if let Some(problem) = InternalTopic::Offsets.replication_problem(kafka).await {
+        report.warning(problem, "do that before you start a consumer");
+    }
+
+    let needs_transactions = all.base.sources.values().any(|source| source.delivery == Delivery::ExactlyOnce);
+    if needs_transactions && let Some(problem) = InternalTopic::Transactions.replication_problem(kafka).await
+    {
+        report.problem(problem, "do that, because exactly-once delivery sends nothing until then");
     }
 }
 

@@ -1,0 +1,203 @@
+//! Reads a consumer group's lag and members, and judges whether it has stopped.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use messaging::{
+    Error, KafkaOptions, Offsets,
+    internal::{PEEK_PROBLEM, peek},
+};
+use operations::internal::{PresumedStart, expired_unread};
+
+use super::group::{Doubt, Followed};
+
+/// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(45);
+/// Meanwhile, the other partitions get their turn.
+const PEEK_AGAIN_AFTER: Duration = Duration::from_secs(30);
+
+/// What one sample of all consumers may spend on reading records.
+pub(super) struct Budget {
+    /// A lag that consists only of transaction markers is then recognised in the second sample.
+    pub(super) is_hurried: bool,
+    /// A read without an answer takes seconds. After a second one, the whole sample would time out.
+    pub(super) is_spent: bool,
+}
+
+/// The key is a topic and a partition's number.
+#[derive(Default)]
+pub(super) struct Partitions(BTreeMap<(String, i32), Waiting>);
+
+struct Waiting {
+    committed: i64,
+    /// When a sample first saw an offset beyond `empty_until`.
+    since: Option<Instant>,
+    /// The offsets up to here are only transaction markers and aborted records.
+    empty_until: i64,
+    has_record: bool,
+    unanswered_at: Option<Instant>,
+    /// Whether the wait has been reported.
+    is_overdue: bool,
+}
+
+impl Partitions {
+    pub(super) fn is_undecided_since(&self, time: Instant) -> bool {
+        self.0.values().any(|waiting| !waiting.is_overdue && waiting.since.is_some_and(|since| since <= time))
+    }
+
+    /// Starts a new wait if the offset has changed.
+    fn at(&mut self, topic: &str, partition: i32, committed: i64) -> &mut Waiting {
+        let known = self.0.entry((topic.to_owned(), partition)).or_insert_with(|| Waiting::new(committed));
+        if known.committed != committed {
+            *known = Waiting::new(committed);
+        }
+        known
+    }
+}
+
+impl Waiting {
+    fn new(committed: i64) -> Self {
+        Self {
+            committed,
+            since: None,
+            empty_until: committed,
+            has_record: false,
+            unanswered_at: None,
+            is_overdue: false,
+        }
+    }
+
+    /// Finds out whether a real record lies before `end`.
+    async fn peek(
+        &mut self,
+        kafka: &KafkaOptions,
+        topic: &str,
+        partition: i32,
+        end: i64,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        let has_had_turn = self.unanswered_at.is_some_and(|at| at.elapsed() < PEEK_AGAIN_AFTER);
+        if self.has_record || has_had_turn || budget.is_spent {
+            return Ok(());
+        }
+
+        let from = Offsets::from_iter([(topic, partition, self.committed)]);
+        let to = Offsets::from_iter([(topic, partition, end)]);
+        let answer = peek(kafka, topic, &from, &to).await?;
+        budget.is_spent = answer.is_none();
+        self.unanswered_at = answer.is_none().then(Instant::now);
+        self.has_record = answer == Some(true);
+        if answer == Some(false) {
+            self.empty_until = end;
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn read(
+    followed: &mut Followed,
+    kafka: &KafkaOptions,
+    budget: &mut Budget,
+) -> Result<(), Error> {
+    let Followed { consumer, inboxes, group, start, partitions, .. } = followed;
+    let now = Instant::now();
+    let receiver = consumer.statuses.values().find(|status| status.is_registered);
+    let has_stored =
+        |topic: &str| consumer.statuses.values().any(|one| one.topics.iter().any(|name| name == topic));
+    if let Some(status) = receiver {
+        // A retired topic still has its dead letter topic.
+        consumer.topics.retain(|topic| has_stored(topic));
+        if consumer.topics.is_empty() {
+            consumer.topics.clone_from(&status.topics);
+        }
+    }
+
+    let topics = &consumer.topics;
+    let (starts, committed, ends) =
+        tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
+    let description = group.description(&consumer.group).await?;
+    let has_members = !description.members.is_empty();
+    let has_offset =
+        |topic: &str| committed.offsets.iter().any(|(name, _, offset)| name == topic && offset > 0);
+    let is_retired = |topic: &str| {
+        !consumer.statuses.is_empty() && !has_stored(topic) && has_offset(topic) && description.omits(topic)
+    };
+
+    // Without a watch, the start is a guess. It must not excuse a group that has no members.
+    let is_guess = matches!(start, PresumedStart::Time(_));
+    let certain = starts.zip(&committed.offsets, i64::max);
+    let mut next = certain.clone();
+    if has_members || !is_guess {
+        next = starts.zip(&start.fill(group, topics, &committed.offsets).await?, i64::max);
+    }
+    let lags = ends.zip(&next, |end, next| (end - next).max(0));
+    let lags: Offsets = lags.iter().filter(|(topic, ..)| !is_retired(topic)).collect();
+    let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
+
+    // Brew's own consumers start at the oldest record, so their lag is known before their first commit.
+    // A receiver's group always has the consumer's name. A Rust consumer's has, if that group has members.
+    let is_known = receiver.is_some()
+        || consumer.watch.is_none() && !consumer.statuses.is_empty() && has_members
+        || lag == 0 && !topics.is_empty()
+        || topics.iter().any(|topic| has_offset(topic));
+    consumer.members = if description.is_stable { description.members.clone() } else { Vec::new() };
+    consumer.lag = is_known.then_some(lag);
+    consumer.lag_by_topic.clear();
+    // A running consumer reports the gap itself, or its watch does.
+    consumer.is_stopped =
+        !has_members && expired_unread(&committed.offsets, &starts, consumer.statuses.is_empty()) > 0;
+    consumer.doubt = (is_guess && next != certain).then(|| {
+        Doubt::Lag(
+            "a partition has older records and no offset, so the consumer may start at the end".to_owned(),
+        )
+    });
+
+    // A watch names the topics that must be read. The shop's consumers have no `inboxes`, and their topics are fixed.
+    let may_drop_topics = consumer.watch.is_none() && !inboxes.is_empty();
+    let patience = if has_members { STUCK_AFTER } else { Duration::ZERO };
+    let backlogs = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.backlog));
+    let held_offsets = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.held_offsets));
+    for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
+        *consumer.lag_by_topic.entry(topic.to_owned()).or_default() += lag;
+        let end = ends.get(topic, partition);
+        let known = partitions.at(topic, partition, next.get(topic, partition));
+
+        // A large backlog pauses its partition. The age of the waiting events shows whether it drains.
+        let has_backlog = backlogs.iter().any(|one| one.topic == topic && one.partition == partition);
+        let is_held = held_offsets.contains(&&format!("{topic}/{partition}/{}", known.committed));
+        if end <= known.empty_until || has_backlog || is_held && has_members {
+            known.since = None;
+            continue;
+        }
+
+        let waited = now - *known.since.get_or_insert(now);
+        known.is_overdue = waited > patience;
+        if (known.is_overdue || budget.is_hurried && !waited.is_zero()) && !consumer.is_stopped {
+            known.peek(kafka, topic, partition, end, budget).await?;
+        }
+
+        if !known.is_overdue {
+            continue;
+        }
+        if known.has_record && may_drop_topics && description.omits(topic) {
+            consumer.doubt = Some(Doubt::UnreadTopic(topic.to_owned()));
+        } else if known.has_record {
+            consumer.is_stopped = true;
+        } else if known.empty_until < end && !consumer.is_stopped {
+            consumer.doubt =
+                Some(Doubt::Lag(format!("{topic}/{partition} cannot be read, because {PEEK_PROBLEM}")));
+        }
+    }
+
+    for backlog in backlogs {
+        consumer.is_stopped |= !has_members;
+        *consumer.lag_by_topic.entry(backlog.topic.clone()).or_default() += backlog.events;
+        consumer.lag = consumer.lag.map(|lag| lag + backlog.events);
+    }
+
+    // A pause has its own warning and alert.
+    consumer.is_stopped &= !receiver.is_some_and(|status| status.is_paused);
+    Ok(())
+}

@@ -1,0 +1,20 @@
+//! Finds what makes the Postgres server retain data until its disk or its NOTIFY queue is full.
+
+use tokio_postgres::Client;
+
+use crate::Error;
+
+/// Each field describes a problem and its fix.
+#[derive(Clone)]
+pub struct Retained {
+    /// A replication slot of this database is far behind.
+    pub wal: Option<String>,
+    /// A listener is far behind.
+    pub notifications: Option<String>,
+}
+
+/// Reads what the server retains.
+pub async fn retained(client: &Client) -> Result<Retained, Error> {
+    let row = client.query_typed_one(include_str!("../../sql/retained.sql"), &[]).await?;
+    Ok(Retained { wal: row.try_get("wal")?, notifications: row.try_get("notifications")? })
+}
