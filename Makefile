@@ -370,6 +370,14 @@ test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Pos
 	    $(PYTEST) dev/system-tests/privileges/test_roles.py
 	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
 
+KAFKAJS := $(TARGET)/kafkajs
+$(KAFKAJS)/ready: docs/outbox/consumers/node/package.json
+	@mkdir -p $(@D) && cp $< $(@D) && cd $(@D) && npm install --silent --no-package-lock --omit=dev && touch ready
+test-advice: $(VENV)/ready $(KAFKAJS)/ready $(KAFKA_JARS)/complete ## Cause each kind of finding, and follow the advice of `brewctl status`
+	@$(BUILD_TESTED)
+	@KAFKAJS=$(KAFKAJS) KAFKA_JARS=$(KAFKA_JARS) BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile advice --fast -- \
+	    dev/system-tests/parallel.sh 6 $(PYTEST) dev/system-tests/advice --logs=$(TARGET)/advice-logs --cases='$(CASES)'
+
 test-procedures: $(VENV)/ready $(CONDA_POSTGRES)/15/bin/postgres $(CONDA_POSTGRES)/18/bin/postgres ## Run the manual's procedures with the production page's roles, on Postgres 15 and 18
 	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug CONDA_POSTGRES=$(CONDA_POSTGRES) $(BREW) local run --profile procedures --fast -- \

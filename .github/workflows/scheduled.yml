@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [compat, console, consumers, debezium, dev, failover, faults, fuzz, install, kafka, newcomer,
+        suite: [advice, compat, console, consumers, debezium, dev, failover, faults, fuzz, install, kafka, newcomer,
                 operations, orms, pooler, postgres, privileges, random-soak, receiver, rotation, soak, timers, writers]
     runs-on: ubuntu-24.04
     env:

@@ -59,7 +59,7 @@ class Application(Installation):
     schema is not on their search path. It is on the search path of the test's own connection.
     """
 
-    def __init__(self, logs: Path, schema: str | None = None) -> None:
+    def __init__(self, logs: Path, schema: str | None = None, has_outbox: bool = True) -> None:
         self.schema = schema
         super().__init__(logs)
         if schema:
@@ -69,7 +69,7 @@ class Application(Installation):
         self.port = free_port()
         self.handler_url = f"http://{HOST}:{self.port}/events"
         self.environment |= {"CONSUMER_NAME": self.name, "PORT": str(self.port), "BREW__HANDLER__TOKEN": TOKEN}
-        self.run(f"outbox-publisher migrate --inbox --name {self.name}")
+        self.run(f"outbox-publisher migrate --inbox {f'--name {self.name}' if has_outbox else '--no-outbox'}")
         self.run(f"brewctl topics --topic {self.name}")
         self.sql("create table ratings_seen (id text, n serial, at timestamptz default clock_timestamp())")
         self.producer = Producer({"bootstrap.servers": self.environment["KAFKA_BROKERS"], "linger.ms": 0})

@@ -1,0 +1,1 @@
+"""Causes each kind of finding, and follows the advice of `brewctl status` until it is clean."""
