@@ -141,7 +141,7 @@ impl Judge<'_> {
         let kind = state.kind()?;
         let first = outboxes.first()?;
         let command = match state {
-            // Beside a publisher's sources, `doctor` refuses a consumer's database.
+            // `doctor` refuses --url if variables name a publisher's sources.
             State::Unreachable if !self.advisor.is_source(&first.database) => "outbox status",
             State::Paused | State::NoPublisher | State::Behind | State::PublisherUnknown => "outbox status",
             State::RetainedWal | State::FullNotifyQueue => "outbox status",

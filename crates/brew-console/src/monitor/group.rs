@@ -1,4 +1,4 @@
-//! What the console knows about one consumer.
+//! One consumer's latest figures, and the state that lasts between its samples.
 
 use std::{
     collections::BTreeMap,

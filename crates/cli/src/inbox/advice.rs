@@ -1,4 +1,4 @@
-//! Explains what `brewctl inbox status` has shown, and offers the repairs.
+//! The hints and the offered repairs that end the output of `brewctl inbox status`.
 
 use cli_common::output::{note, printable};
 use operations::internal::{

@@ -152,7 +152,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows `report` with what Kafka knows about the consumer, and offers the repairs.
+/// Shows `report` with the consumer's members and lag, and offers the repairs.
 async fn explain(
     selector: &ConsumerSelector,
     database: &Database,

@@ -105,7 +105,11 @@ async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(Outbox
     let retained = retained(&client).await?;
     warnings.extend(retained.wal.into_iter().chain(retained.notifications));
 
-    let hindrance = Hindrance::find(&client, database, &outbox.gauges).await?;
+    // A monitoring role may lack the columns that explain a backlog.
+    let hindrance = Hindrance::find(&client, database, &outbox.gauges).await.unwrap_or_else(|error| {
+        note(format_args!("warning: cannot tell whether {} is being published: {error:#}", database.name));
+        None
+    });
     Ok(Some((outbox, Details { bridges, stream, warnings, hindrance })))
 }
 

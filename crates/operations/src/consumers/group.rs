@@ -1,4 +1,4 @@
-//! Reads what Kafka knows about one consumer, for `brewctl inbox status`.
+//! Reads one consumer's members and lag from Kafka, for `brewctl inbox status`.
 
 use std::{collections::BTreeMap, time::Duration};
 

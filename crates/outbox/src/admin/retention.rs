@@ -1,4 +1,4 @@
-//! Finds what makes the Postgres server retain data until its disk or its NOTIFY queue is full.
+//! Finds a replication slot that fills the server's disk, and a listener that fills its NOTIFY queue.
 
 use tokio_postgres::Client;
 
