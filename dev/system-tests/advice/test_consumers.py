@@ -165,7 +165,9 @@ def test_group_drops_a_topic(site: Site) -> None:
     output = site.follow("unread-topic", f"No member of the group reads {other}", seconds=120)
     await_gauge(console, "unchecked", site.name, 1)
     await_gauge(console, "stopped", site.name, 0)
-    assert "no member of its group reads that topic" in site.shell.try_run(f"{wait} --timeout 2s 2>&1").stdout
+    obstacle = site.shell.try_run(f"{wait} --timeout 2s").stderr
+    assert "no member of its group reads that topic" in obstacle
+    assert f"No member of the group reads {other}" in site.accept(obstacle, "inbox status")
 
     assert f"give up the unread records of {other}" in output
     site.accept(output, "inbox watch", "--delay 1s")

@@ -31,7 +31,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
     let databases = args.selector.all().await?;
     let kafka = args.selector.target().kafka_for(&databases)?;
-    let mut outstanding = Outstanding::new(&databases, &kafka)?;
+    let mut outstanding = Outstanding::new(&databases, &kafka, args.selector.advisor().await)?;
 
     loop {
         let check = timeout(CHECK_TIMEOUT, outstanding.check()).await;

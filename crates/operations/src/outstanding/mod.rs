@@ -17,11 +17,12 @@ use std::{
 
 use inbox::internal::{ConsumerStatus, Session, watches::Watch};
 use messaging::{Group, KafkaOptions, Offsets, admin, internal::peek};
-use outbox::internal::{connector, timers};
+use outbox::internal::{connector, shell_word, timers};
 
 use self::skips::Skips;
 use crate::{
     Database, Databases, Pool, Result,
+    advice::Advisor,
     consumers::{consumer_statuses, require_migrated},
     dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
     failures::{self, Cause, Failure},
@@ -54,18 +55,20 @@ impl Obstacle {
         Self { text, needs_operator: true }
     }
 
-    fn of_gap(consumer: &str, gap: &str) -> Self {
-        Self::lasting(format!("{consumer}: gap in {gap}; see `brewctl inbox accept-gap`"))
+    fn of_gap(Consumer { name, options, .. }: &Consumer<'_>, gap: &str) -> Self {
+        Self::lasting(format!("{name}: gap in {gap}; see `brewctl inbox status{options}`"))
     }
 
-    fn of_failure(owner: &str, failure: &Failure, command: &str) -> Self {
+    /// `command` lists the failures, and `options` select their database.
+    fn of_failure(owner: &str, failure: &Failure, command: &str, options: &str) -> Self {
         let Failure { state, topic, aggregate_id, attempts, reason, target, .. } = failure;
         let advice = match failure.cause {
             Cause::MissingTopic | Cause::InvalidTopic => {
-                format!("create the topic, or run `brewctl outbox redrive {} --to-topic TOPIC`", target.id)
+                let id = &target.id;
+                format!("create the topic, or run `brewctl outbox redrive {id} --to-topic TOPIC{options}`")
             }
             Cause::NoProof => NO_PROOF_ADVICE.to_owned(),
-            _ => format!("see `brewctl {command}`"),
+            _ => format!("see `brewctl {command}{options}`"),
         };
         Self {
             text: format!(
@@ -80,6 +83,8 @@ impl Obstacle {
 struct Consumer<'a> {
     database: &'a Database,
     name: String,
+    /// The options with which an advised command selects this consumer and its database.
+    options: String,
     /// `None` for a consumer that keeps its offsets only in Kafka.
     status: Option<ConsumerStatus>,
     watch: Option<Watch>,
@@ -106,6 +111,7 @@ struct Idle {
 pub struct Outstanding<'a> {
     databases: &'a Databases,
     kafka: &'a KafkaOptions,
+    advisor: Advisor,
     pool: Pool,
     /// Only reads end offsets, so it belongs to no real group.
     reader: Group,
@@ -114,10 +120,11 @@ pub struct Outstanding<'a> {
 
 impl<'a> Outstanding<'a> {
     /// Connects later.
-    pub fn new(databases: &'a Databases, kafka: &'a KafkaOptions) -> Result<Self> {
+    pub fn new(databases: &'a Databases, kafka: &'a KafkaOptions, advisor: Advisor) -> Result<Self> {
         Ok(Self {
             databases,
             kafka,
+            advisor,
             pool: Pool::default(),
             reader: Group::new(kafka, "brew-wait")?,
             idle: None,
@@ -192,7 +199,9 @@ impl<'a> Outstanding<'a> {
                 let status = statuses.remove(&name);
                 let topics = status.as_ref().map(|status| status.topics.clone()).unwrap_or_default();
                 let watch = watches.iter().find(|watch| watch.registration.consumer == name);
-                let mut consumer = Consumer { database, name, status, watch: watch.cloned(), topics };
+                let options = format!(" --of {}{}", shell_word(&name), self.advisor.for_inbox(database));
+                let mut consumer =
+                    Consumer { database, name, options, status, watch: watch.cloned(), topics };
                 consumer.topics.extend(watch.iter().flat_map(|watch| watch.registration.topics.clone()));
                 if !consumer.is_receiver() {
                     self.add_unregistered_topics(&mut consumer).await?;
@@ -235,9 +244,9 @@ impl<'a> Outstanding<'a> {
     }
 
     async fn check_consumer(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<Obstacle>> {
-        let Consumer { database, name, .. } = consumer;
+        let Consumer { database, name, options, .. } = consumer;
         let mut obstacles = Vec::new();
-        let if_unused = format!("if it is no longer used, run `brewctl inbox retire --of {name}`");
+        let if_unused = format!("if it is no longer used, run `brewctl inbox retire{options}`");
         if consumer.topics.is_empty() {
             obstacles.push(Obstacle::passing(format!("{name}: its group has no offsets; {if_unused}")));
         }
@@ -245,7 +254,7 @@ impl<'a> Outstanding<'a> {
         for topic in self.unfinished_topics(consumer, ends).await? {
             let advice = match self.reader.description(consumer.group()).await {
                 Ok(group) if group.omits(&topic) => {
-                    "no member of its group reads that topic; see `brewctl inbox status`".to_owned()
+                    format!("no member of its group reads that topic; see `brewctl inbox status{options}`")
                 }
                 Ok(group) if group.members.is_empty() => format!("start the consumer, or {if_unused}"),
                 Ok(_) => "the consumer is running, so check that its handler answers".to_owned(),
@@ -263,14 +272,16 @@ impl<'a> Outstanding<'a> {
             return Ok(obstacles);
         };
         if status.is_paused && (!obstacles.is_empty() || status.waiting() > 0) {
-            obstacles = vec![Obstacle::lasting(format!("{name}: is paused; run `brewctl inbox resume`"))];
+            obstacles =
+                vec![Obstacle::lasting(format!("{name}: is paused; run `brewctl inbox resume{options}`"))];
         }
-        obstacles.extend(status.gaps.iter().map(|gap| Obstacle::of_gap(name, gap)));
+        obstacles.extend(status.gaps.iter().map(|gap| Obstacle::of_gap(consumer, gap)));
         if status.waiting() > 0 {
             let failed =
                 failures::waiting_failures(&mut self.pool, database, name, MAX_LISTED_FAILURES).await?;
-            obstacles
-                .extend(failed.iter().map(|failure| Obstacle::of_failure(name, failure, "inbox status")));
+            obstacles.extend(
+                failed.iter().map(|failure| Obstacle::of_failure(name, failure, "inbox status", options)),
+            );
             obstacles.push(Obstacle::passing(format!("{name}: {} waiting event(s)", status.waiting())));
         }
         Ok(obstacles)
@@ -329,6 +340,7 @@ impl<'a> Outstanding<'a> {
         consumers: &[Consumer<'_>],
     ) -> Result<Vec<Obstacle>> {
         let name = format!("outbox {}", database.name);
+        let options = self.advisor.for_outbox(database);
         let mut obstacles = Vec::new();
         let mut client = self.pool.take(database).await?;
         if outbox::is_inbox_only(&client).await? {
@@ -341,7 +353,9 @@ impl<'a> Outstanding<'a> {
 
         // The table is read last, because timers and a connector's stream can move events into it.
         if timers::outlook(&client).await?.lateness.is_some() {
-            obstacles.push(Obstacle::passing(format!("{name}: a timer is due; see `brewctl outbox timers`")));
+            obstacles.push(Obstacle::passing(format!(
+                "{name}: a timer is due; see `brewctl outbox timers{options}`"
+            )));
         }
         let idle_seconds = self.idle.as_ref().map(|idle| idle.since.elapsed().as_secs_f64());
         if let Some(stream) = connector::status(&client).await? {
@@ -364,12 +378,13 @@ impl<'a> Outstanding<'a> {
         let unpublished = gauges.pending + gauges.parked;
         if unpublished > 0 {
             let failed = failures::of_outbox(&mut self.pool, database, MAX_LISTED_FAILURES).await?;
-            obstacles
-                .extend(failed.iter().map(|failure| Obstacle::of_failure(&name, failure, "outbox parked")));
+            obstacles.extend(
+                failed.iter().map(|failure| Obstacle::of_failure(&name, failure, "outbox parked", &options)),
+            );
             obstacles.push(match gauges.paused {
-                true => Obstacle::lasting(format!("{name}: is paused; run `brewctl outbox resume`")),
+                true => Obstacle::lasting(format!("{name}: is paused; run `brewctl outbox resume{options}`")),
                 false => Obstacle::passing(format!(
-                    "{name}: {unpublished} unpublished row(s); see `outbox-publisher doctor`"
+                    "{name}: {unpublished} unpublished row(s); see `brewctl doctor{options}`"
                 )),
             });
         }
@@ -400,7 +415,8 @@ impl<'a> Outstanding<'a> {
             let mut listed = queue.select(|_| true);
             listed.truncate(MAX_LISTED_FAILURES);
             queue.letters = queue.load(&listed).await?;
-            let describe = |failure| Obstacle::of_failure(&consumer.name, &failure, "dlq list");
+            let describe =
+                |failure| Obstacle::of_failure(&consumer.name, &failure, "dlq list", &consumer.options);
             obstacles.extend(failures::of_queue(&queue).map(describe));
         }
         Ok(obstacles)

@@ -32,7 +32,7 @@ pub(super) struct Skips<'a> {
 impl Skips<'_> {
     /// An event that the console has not reported yet may still commit, so it needs no operator.
     pub(super) async fn in_watched_topics(mut self, watch: &Watch) -> Result<Vec<Obstacle>> {
-        let Consumer { database, name, .. } = self.consumer;
+        let Consumer { database, name, options, .. } = self.consumer;
         let client = self.pool.take(database).await?;
         let session = Session::new(&client, name);
         // The console stores a missing event or a gap no later than it moves the cursor, so this order misses none.
@@ -43,9 +43,10 @@ impl Skips<'_> {
 
         let mut obstacles = Vec::new();
         for event in describe_events(reported.iter(), MAX_LISTED_FAILURES) {
-            obstacles.push(Obstacle::lasting(format!("{name}: has skipped {event}; see `brewctl dlq list`")));
+            let text = format!("{name}: has skipped {event}; see `brewctl dlq list{options}`");
+            obstacles.push(Obstacle::lasting(text));
         }
-        obstacles.extend(gaps.iter().map(|gap| Obstacle::of_gap(name, gap)));
+        obstacles.extend(gaps.iter().map(|gap| Obstacle::of_gap(self.consumer, gap)));
 
         let from = cursors.zip(&self.reader.starts(&watch.registration.topics).await?, i64::max);
         for topic in &watch.registration.topics {
