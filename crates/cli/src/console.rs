@@ -93,9 +93,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let shutdown = runtime::shutdown_within(true, SHUTDOWN_GRACE)?;
     let databases = watch::Sender::new(Arc::new(options.databases.clone()));
     let is_shop = options.databases.is_shop();
+    let memory = runtime::internal::return_freed_memory(shutdown.clone());
     tokio::select! {
         served = brew_console::serve_changing(options, databases.subscribe(), advisor, listener, shutdown) => served?,
         never = follow_tenants(&args.selector, &databases), if !is_shop => match never {},
+        Err(error) = memory => return Err(error.into()),
     }
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
     Ok(ExitCode::SUCCESS)

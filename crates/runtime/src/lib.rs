@@ -5,6 +5,7 @@ mod compat;
 pub mod fault;
 pub mod grpc;
 mod health;
+mod memory;
 mod probe;
 pub mod seeded;
 mod shutdown;
@@ -15,3 +16,9 @@ pub use health::{AdminOptions, Health, poll_readiness, serve_admin};
 pub use probe::healthcheck;
 pub use shutdown::{shutdown_token, shutdown_within};
 pub use supervise::{Error, Supervisor};
+
+/// Items that only Brew's own crates use. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::memory::return_freed_memory;
+}

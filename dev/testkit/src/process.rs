@@ -51,8 +51,21 @@ impl Service {
     /// Panics if the process has exited, or the system is not Linux.
     #[must_use]
     pub fn peak_resident_mb(&self) -> u64 {
+        self.status_mb("VmHWM:")
+    }
+
+    /// The memory that the process has now.
+    ///
+    /// # Panics
+    /// Panics if the process has exited, or the system is not Linux.
+    #[must_use]
+    pub fn resident_mb(&self) -> u64 {
+        self.status_mb("VmRSS:")
+    }
+
+    fn status_mb(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id().unwrap())).unwrap();
-        let kilobytes = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+        let kilobytes = status.split_whitespace().skip_while(|word| *word != field).nth(1);
         kilobytes.unwrap().parse::<u64>().unwrap() / 1024
     }
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use brew_outbox::Consumer;
 use messaging::Group;
-use runtime::{Health, Supervisor, poll_readiness, serve_admin};
+use runtime::{Health, Supervisor, internal::return_freed_memory, poll_readiness, serve_admin};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +25,7 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
     let mut reporter = Reporter::new(settings, health.clone(), sample.subscribe());
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
+    tasks.spawn("memory", return_freed_memory(shutdown.clone()));
 
     let group = Arc::new(Group::new(kafka, name)?);
     let monitored = Arc::clone(&group);

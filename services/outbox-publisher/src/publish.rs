@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use relay::{Mode, Observer, Published, Setup, Target, Wake};
-use runtime::{Health, Supervisor, serve_admin};
+use runtime::{Health, Supervisor, internal::return_freed_memory, serve_admin};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -64,13 +64,13 @@ pub async fn run(all: Config, options: Options, shutdown: CancellationToken) -> 
         let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
         tasks.spawn("broker", await_broker(target, timeout, health.clone(), relays.clone()));
     }
-    let admin = relays.clone();
-    tasks.spawn("admin", serve_admin(settings.admin.address, health, admin.clone()));
+    tasks.spawn("admin", serve_admin(settings.admin.address, health, relays.clone()));
+    tasks.spawn("memory", return_freed_memory(relays.clone()));
     tasks.spawn("relays", async move {
         let published = running.await?.published;
         tracing::info!(published, "relays stopped");
-        // All relays have stopped, so stop the admin server too.
-        admin.cancel();
+        // All relays have stopped, so stop the other tasks too.
+        relays.cancel();
         Ok::<(), relay::Error>(())
     });
     Ok(tasks.run(Duration::from_millis(settings.drain_grace_ms)).await?)

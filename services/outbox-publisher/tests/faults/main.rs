@@ -19,6 +19,7 @@ mod connector;
 mod crash_points;
 mod fault_sequence;
 mod frozen_publisher;
+mod memory;
 mod replicas;
 mod session_locks;
 mod silence;
