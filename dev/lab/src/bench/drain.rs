@@ -113,8 +113,15 @@ impl<'e> Drain<'e> {
         self.publisher.signal(Signal::SIGCONT)
     }
 
-    /// Lets the relay skip the WAL that other databases have written, so that its next round does not pay for that.
-    pub(crate) async fn catch_up(&self) -> anyhow::Result<()> {
+    fn reads_wal(&self) -> bool {
+        matches!(self.part, Part::Cdc | Part::Debezium | Part::Connector)
+    }
+
+    /// Lets the relay skip the WAL that other databases have written, so that its next measurement omits that work.
+    async fn catch_up(&self) -> anyhow::Result<()> {
+        if !self.reads_wal() {
+            return Ok(());
+        }
         let end = wal_position(&self.client).await?;
         self.resume().await?;
         let has_passed = "select from pg_stat_replication join pg_replication_slots on pid = active_pid
@@ -130,9 +137,7 @@ impl<'e> Drain<'e> {
 
     /// Signals the walsender of a CDC publisher. Does nothing unless the benchmark started Postgres as a local process.
     async fn signal_walsender(&self, signal: Signal) -> anyhow::Result<()> {
-        if !matches!(self.part, Part::Cdc | Part::Debezium | Part::Connector)
-            || self.env.state.postgres_pid().is_none()
-        {
+        if !self.reads_wal() || self.env.state.postgres_pid().is_none() {
             return Ok(());
         }
         let sql = "select active_pid from pg_replication_slots where database = current_database()";
@@ -145,6 +150,7 @@ impl<'e> Drain<'e> {
     /// Runs one round: writes a backlog while the publisher is suspended, resumes the publisher, and measures until the
     /// whole backlog is in Kafka. Returns whether every row was published.
     pub(crate) async fn round(&mut self, args: &Args) -> anyhow::Result<bool> {
+        self.catch_up().await?;
         let before = wal_position(&self.client).await?;
         fill(self.env, self.part, &self.topic, args.events, ROWS_PER_TRANSACTION).await?;
         let insert_wal_bytes = wal_position(&self.client).await? - before;
@@ -173,12 +179,15 @@ impl<'e> Drain<'e> {
 
     /// Measures the relay's latency. Call this after the drain rounds, which warm the relay up.
     pub(crate) async fn measure_latency(&mut self, args: &Args) -> anyhow::Result<Latency> {
+        self.catch_up().await?;
         self.resume().await?;
         vacuum_and_checkpoint(&self.client).await?;
         let latency =
             latency::under_load(self.env, args, self.part, &self.topic, &mut self.publisher).await?;
         self.written += latency.span.events;
         wait_until_marked(&self.client, STALL_TIMEOUT).await?;
+        // An idle relay still polls, which would take CPU time from the next one.
+        self.suspend().await?;
         Ok(latency)
     }
 

@@ -98,18 +98,14 @@ pub(super) async fn connectors(
     let mut brew = Drain::with_relay(env, Part::Connector, client, start, warmup).await?;
     for _ in 0..args.repeats {
         for drain in [&mut brew, &mut peer] {
-            drain.catch_up().await?;
             drain.round(args).await?;
         }
     }
     // The first latency run would pay for compiling the broker's code for small requests, so it is discarded.
     for drain in [&mut brew, &mut peer] {
         drain.measure_latency(args).await?;
-        drain.catch_up().await?;
     }
-    brew.catch_up().await?;
     let brew = finish("Brew, connector mode", brew, args).await?;
-    peer.catch_up().await?;
     let peer = finish("Debezium", peer, args).await?;
     for part in [Part::Debezium, Part::Connector] {
         debezium::drop_slot(&env.connect(part).await?).await?;
