@@ -64,8 +64,6 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Op
     let capacity =
         |run: &Run| anyhow::Ok(run.completion.context("no order was completed")?.per_second as u32);
 
-    // Find the shop's capacity by doubling the order rate until the shop falls behind. These runs also warm the shop
-    // up.
     let mut plan = Plan {
         rate: FIRST_GUESS,
         duration: args.shop_duration,
@@ -73,6 +71,9 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Op
         retry_rejected: false,
         provider_delay: None,
     };
+    // The broker's JVM is still compiling during the first run, which would end the search at half the capacity.
+    run(plan).await?;
+    // Double the rate until the shop falls behind.
     loop {
         let reached = capacity(&run(plan).await?)?;
         if reached < plan.rate * 3 / 4 {
