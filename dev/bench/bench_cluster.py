@@ -4,7 +4,7 @@ import os
 from argparse import ArgumentParser, Namespace
 from collections import defaultdict
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
@@ -61,6 +61,7 @@ def parse_options() -> Namespace:
     parser.add_argument("logs", type=empty_folder)
     parser.add_argument("--places", nargs="+", choices=PLACES, default=list(PLACES))
     parser.add_argument("--relays", nargs="+", choices=BREW_MODES + PEERS, default=[])
+    parser.add_argument("--partitions", nargs="+", type=int, help="run each place with each of these counts")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--events", type=int, help="the size of a backlog; 0 leaves out the drains")
     parser.add_argument("--seconds", type=int, default=8, help="how long a turn measures latency")
@@ -68,7 +69,7 @@ def parse_options() -> Namespace:
         "--after-backlog",
         type=int,
         metavar="SECONDS",
-        help="measure the latency again, after the load has continued for this long behind the drain",
+        help="measure latency and memory again, after the load has continued for this long behind the drain",
     )
     parser.add_argument(
         "--previous", type=Path, help="a folder with another outbox-publisher, which also takes turns"
@@ -94,9 +95,10 @@ class Turns:
         """Returns the figures of the new process's first drain."""
         with relay.running() as process:
             self.workload.latencies(relay, 1, 1)
+            before = {"MB before": peak_mb(process)}
             drains = [self._drain(relay, process) for _ in range(FIRST_WARMUP_DRAINS if self.backlog else 0)]
             self.workload.latencies(relay, self.rate, FIRST_WARMUP_SECONDS)
-        return drains[0] if drains else {}
+        return before | drains[0] if drains else {}
 
     def take(self, relay: Relay) -> Figures:
         relay.sql("vacuum analyze outbox")
@@ -110,7 +112,8 @@ class Turns:
                 figures |= self._drain(relay, process)
             if self.options.after_backlog:
                 self.workload.latencies(relay, self.rate, self.options.after_backlog)
-                figures["median ms after"] = self._steady_load(relay, process)["median ms"]
+                after = self._steady_load(relay, process)
+                figures |= {f"{unit} after": after[unit] for unit in ("median ms", "steady MB")}
             return figures
 
     def _steady_load(self, relay: Relay, process: Process) -> Figures:
@@ -145,13 +148,25 @@ def reset_peak(process: Process) -> None:
     Path(f"/proc/{process.child.pid}/clear_refs").write_text("5")
 
 
-def compare_at(name: str, cluster: DistantCluster, options: Namespace) -> None:
-    place = PLACES[name]
+def selected_places(options: Namespace) -> dict[str, Place]:
+    places = {}
+    for name in options.places:
+        place = PLACES[name]
+        if name == "warm-up" or not options.partitions:
+            places[name] = place
+            continue
+        for count in options.partitions:
+            places[f"{name}-{count}"] = replace(place, topics=replace(place.topics, partitions=count))
+    return places
+
+
+def compare_at(name: str, place: Place, cluster: DistantCluster, options: Namespace) -> None:
     workload = Workload(cluster.addresses["INTERNAL"], name, place.topics)
     workload.create_topics()
     cluster.supervisor.wait_for("the topics' leaders", workload.has_leaders)
 
-    port = POSTGRES_PORT if name == "loopback" else start_link(cluster.supervisor, POSTGRES_PORT, NEAR_MS)
+    is_loopback = place.listener == "INTERNAL"
+    port = POSTGRES_PORT if is_loopback else start_link(cluster.supervisor, POSTGRES_PORT, NEAR_MS)
     login = cluster.login(KAFKA_USER) if place.listener == "CLIENT" else {}
     route = Route(cluster.addresses[place.listener], port, login, place.topics.count * place.topics.partitions)
     servers = {broker.process.name: broker.process.child.pid for broker in cluster.brokers}
@@ -204,8 +219,8 @@ def main() -> None:
     with TemporaryDirectory() as folder, closing(Supervisor(options.logs)) as supervisor:
         cluster = DistantCluster(supervisor, Credentials(Path(folder, "credentials")))
         cluster.start(jars, Path(folder))
-        for place in options.places:
-            compare_at(place, cluster, options)
+        for name, place in selected_places(options).items():
+            compare_at(name, place, cluster, options)
         supervisor.restart_exited()
         assert not supervisor.problems, supervisor.problems
 
