@@ -103,10 +103,8 @@ async fn offer_decisions(selector: &QueueSelector, inboxes: &BTreeMap<String, Da
         let mut options = format!(" --of {}{}", shell_word(consumer), advisor.for_inbox(inbox));
         options.extend(selector.topic.iter().map(|topic| format!(" --topic {}", shell_word(topic))));
 
-        offer(
-            "send them again once the cause is fixed, which the topic's other readers see as duplicates",
-            &format!("brewctl dlq redrive{options} --all"),
-        );
+        note("The topic's other readers see a redriven record as a duplicate.");
+        offer("send them again once the cause is fixed", &format!("brewctl dlq redrive{options} --all"));
         offer("give them up for good", &format!("brewctl dlq discard{options} --all --why REASON"));
     }
 }
