@@ -19,7 +19,9 @@ def test_each_role_can_do_only_its_own_job(app: Application, logs: Path, tmp_pat
     app.sql(f"drop schema public cascade; create role {name} login password 'p'")
     for job in JOBS:
         app.sql(f"create role {name}_{job} login password 'p'")
-    app.sql(f"""grant create on database {name} to {name}_owner; grant {name}_publisher to {name}_owner, {name}_operator;
+    app.sql(f"""create role {name}_outbox; grant {name}_outbox to {name}_owner, {name}_publisher, {name}_operator;
+                alter role {name}_publisher set role = {name}_outbox;
+                grant create on database {name} to {name}_owner;
                 alter default privileges for role {name}_owner revoke execute on functions from public""")
     urls = {f"{job.upper()}_URL": f"{app.url}?schema=brew&user={name}_{job}&password=p" for job in JOBS}
     terminal = app.enter_context(Terminal(tmp_path, install_programs(tmp_path / "bin"), logs))
