@@ -220,7 +220,9 @@ class ConsoleTest:
 
     def test_one_dead_letter_is_found_without_its_id_and_redriven_alone(self):
         page = self.page
-        sql("inventory_service", "alter table reservations add constraint closed check (false) not valid")
+        sql("inventory_service", "alter table reservation_lines add constraint closed check (quantity = 1) not valid")
+        # While no other order succeeds, the consumer assumes an outage and makes no dead letter.
+        other_orders = self.start("load", "--rate", "2", "--duration", "3m", "--no-verify", stdout=subprocess.DEVNULL)
         orders = [self.place_order(MARKUP) for _ in range(2)]
         page.locator("#attention").get_by_role("link", name="2 dead letters").click()
         group = page.locator("section", has_text="The consumer rejected the event")
@@ -231,8 +233,9 @@ class ConsoleTest:
         reason.press_sequentially(MARKUP[:10])
 
         # Another failure arrives while the operator is typing.
-        orders.append(self.brew("order place croissant").strip())
+        orders.append(self.brew("order place croissant=2").strip())
         expect(group).to_contain_text("3 events")
+        other_orders.terminate()
         expect(reason).to_be_focused()
         page.keyboard.type(MARKUP[10:])
         expect(reason).to_have_value(MARKUP)
@@ -240,7 +243,7 @@ class ConsoleTest:
         expect(group).to_contain_text(re.compile(r"1 attempt\s*Failed 20\d\d-"))
         self.check_page("failures")
 
-        sql("inventory_service", "alter table reservations drop constraint closed")
+        sql("inventory_service", "alter table reservation_lines drop constraint closed")
         self.confirm("Redrive", 1)
         expect(group).to_contain_text("2 events")
         page.goto(f"/shop/{order}")
