@@ -23,8 +23,7 @@ pub(super) const PLAIN_OUTBOX: &str = "
                          published_at timestamptz);
     create index on outbox (id) where published_at is null";
 
-/// The factor by which Debezium's warm-up is longer than that of the other relays. Debezium needs more warm-up events,
-/// because its CPU use keeps falling while the JVM compiles its code.
+/// Debezium needs a longer warm-up than the other relays, because its CPU use falls while the JVM compiles its code.
 const JVM_WARMUP_FACTOR: u64 = 16;
 
 /// The connector's options for the plain outbox. The benchmark flushes the WAL by emitting logical decoding messages.
