@@ -54,10 +54,13 @@ pub(crate) async fn first_fix(url: &str) -> String {
         .to_owned()
 }
 
+/// An active slot is not enough, because a publisher first sweeps the table, and would find the test's rows there.
 pub(crate) async fn until_streaming(stage: &Stage) {
-    let active = format!("select count(*) from pg_replication_slots where {SLOT} and active");
-    testkit::until("the replication slot to be active", async || {
-        (stage.number(&active).await == 1).then_some(())
+    let streaming = format!(
+        "select count(*) from pg_replication_slots, outbox_stream where {SLOT} and active and swept_lsn is not null"
+    );
+    testkit::until("an active replication slot and the first sweep", async || {
+        (stage.number(&streaming).await == 1).then_some(())
     })
     .await;
 }
