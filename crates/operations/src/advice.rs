@@ -41,6 +41,12 @@ impl Advisor {
         self.shared() + &self.source(database).unwrap_or_else(|| format!(" --url {}", url_word(database)))
     }
 
+    /// Like [`Self::for_inbox`], but also selects one of the inbox's consumers.
+    #[must_use]
+    pub fn for_consumer(&self, name: &str, database: &Database) -> String {
+        format!(" --of {}{}", shell_word(name), self.for_inbox(database))
+    }
+
     /// The options of `brewctl outbox` and `brewctl doctor`, which refuse a URL that `--config` lacks.
     #[must_use]
     pub fn for_outbox(&self, database: &Database) -> String {

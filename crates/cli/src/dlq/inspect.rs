@@ -100,7 +100,7 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
 async fn offer_decisions(selector: &QueueSelector, inboxes: &BTreeMap<String, Database>) {
     let advisor = selector.databases.advisor().await;
     for (consumer, inbox) in inboxes {
-        let mut options = format!(" --of {}{}", shell_word(consumer), advisor.for_inbox(inbox));
+        let mut options = advisor.for_consumer(consumer, inbox);
         options.extend(selector.topic.iter().map(|topic| format!(" --topic {}", shell_word(topic))));
 
         note("The topic's other readers see a redriven record as a duplicate.");

@@ -13,7 +13,6 @@ use operations::{
         watches::{self, Registration, Unchecked, Watch},
     },
 };
-use outbox::internal::shell_word;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -168,8 +167,8 @@ async fn explain(
     };
     let group = read_group.await;
     let pause = if status.is_paused { describe_pause(session).await? } else { None };
-    let options = selector.databases.advisor().await.for_inbox(database);
-    let advice = Advice { options: format!(" --of {}{options}", shell_word(&report.consumer)) };
+    let options = selector.databases.advisor().await.for_consumer(&report.consumer, database);
+    let advice = Advice { options };
 
     show_state(report, pause.as_deref());
     match &group {

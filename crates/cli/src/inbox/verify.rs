@@ -20,7 +20,6 @@ use operations::{
     },
     timestamp,
 };
-use outbox::internal::shell_word;
 
 use crate::{
     offer::offer,
@@ -100,8 +99,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     topics.retain(|topic| watch.iter().all(|watch| !watch.registration.ignored_topics.contains(topic)));
     topics.sort();
     topics.dedup();
-    let options =
-        format!(" --of {}{}", shell_word(&args.of), args.databases.advisor().await.for_inbox(&database));
+    let options = args.databases.advisor().await.for_consumer(&args.of, &database);
 
     let mut gaps = find_gaps(&client, &args.of, &group, name, &topics).await?;
     gaps.extend(watch.iter().flat_map(|watch| watch.gaps.clone()));

@@ -17,7 +17,7 @@ use std::{
 
 use inbox::internal::{ConsumerStatus, Session, watches::Watch};
 use messaging::{Group, KafkaOptions, Offsets, admin, internal::peek};
-use outbox::internal::{connector, shell_word, timers};
+use outbox::internal::{connector, timers};
 
 use self::skips::Skips;
 use crate::{
@@ -199,7 +199,7 @@ impl<'a> Outstanding<'a> {
                 let status = statuses.remove(&name);
                 let topics = status.as_ref().map(|status| status.topics.clone()).unwrap_or_default();
                 let watch = watches.iter().find(|watch| watch.registration.consumer == name);
-                let options = format!(" --of {}{}", shell_word(&name), self.advisor.for_inbox(database));
+                let options = self.advisor.for_consumer(&name, database);
                 let mut consumer =
                     Consumer { database, name, options, status, watch: watch.cloned(), topics };
                 consumer.topics.extend(watch.iter().flat_map(|watch| watch.registration.topics.clone()));
