@@ -90,7 +90,8 @@ async fn shop_accepts_every_order_from_the_65th_second_of_an_unreported_outage()
 
     shop.refuse_connections(INVENTORY).await;
     shop.mix(20, 65).await;
-    assert_eq!(shop.mix(20, 20).await["accepted"], 400);
+    let report = shop.mix(20, 20).await;
+    assert_eq!(report["accepted"], 400, "{report}");
 
     shop.allow_connections(INVENTORY).await;
     shop.assert_none_timed_out().await;

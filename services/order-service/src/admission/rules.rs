@@ -20,7 +20,8 @@ const ASK_AFTER: Duration = Duration::from_secs(2);
 const SILENT_OUTAGE_AFTER: Duration = Duration::from_mins(1);
 /// With a small backlog, a census is due only after this many orders or this time, which saves queries.
 const CENSUS_AFTER_ORDERS: i64 = 100;
-const CENSUS_AFTER: Duration = Duration::from_secs(5);
+/// A silence is counted from a census, so this time adds to `SILENT_OUTAGE_AFTER`. The manual promises the 65th second.
+const CENSUS_AFTER: Duration = Duration::from_secs(2);
 
 /// The settings `orders.max_open` and `orders.max_backlog_ms`.
 #[derive(Clone, Copy)]
@@ -240,6 +241,24 @@ mod tests {
 
         shop.run(2, 400, 0);
         assert_eq!(shop.run(60, 400, 0), 0);
+    }
+
+    #[test]
+    fn silence_lifts_the_limit_before_the_65th_second_if_it_starts_just_after_a_census() {
+        let mut now = Instant::now();
+        let mut history = History::new(LIMITS, now);
+        history.record(Census::default(), 0, now);
+
+        for tick in 1..=64 * TICKS_PER_SECOND {
+            now += Duration::from_secs(1) / TICKS_PER_SECOND as u32;
+            let open = MIN_BACKLOG.min(20 * tick / TICKS_PER_SECOND);
+            if history.is_census_due(open, now) {
+                let still_open = history.last.open;
+                history.record(Census { open, backlog: open, still_open, ..Census::default() }, open, now);
+            }
+        }
+
+        assert_eq!(history.quota(false, now), LIMITS.max_open - MIN_BACKLOG);
     }
 
     #[test]
