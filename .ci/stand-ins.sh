@@ -33,6 +33,10 @@ provide_jaeger() {
     build_stand_ins jaeger
 }
 
+provide_rust_image() {
+    build_stand_ins rust
+}
+
 provide_cluster() {
     kubectl config current-context >/dev/null 2>&1 && return
     step "stand-in cluster"
