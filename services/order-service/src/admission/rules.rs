@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_lifts_the_limit_after_a_minute_and_lets_single_orders_in_before() {
+    fn unreported_outage_admits_single_orders_for_a_minute_and_then_all() {
         let mut shop = Model::new();
         shop.run(59, 400, 0);
         assert!((MIN_BACKLOG + 10..=MIN_BACKLOG + 12).contains(&shop.placed), "{}", shop.placed);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_lifts_the_limit_before_the_65th_second_if_it_starts_just_after_a_census() {
+    fn unreported_outage_that_follows_a_census_lifts_the_limit_by_the_65th_second() {
         let mut now = Instant::now();
         let mut history = History::new(LIMITS, now);
         history.record(Census::default(), 0, now);
