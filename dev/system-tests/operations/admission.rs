@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use testkit::until;
 
 use crate::shop::{INVENTORY, ORDERS, Shop};
@@ -22,7 +23,12 @@ async fn backlog_of_an_outage_is_limited_once_a_slow_consumer_works_on_it() {
     shop.await_final_orders().await;
 
     shop.stop(INVENTORY).await;
-    assert_eq!(shop.mix(100, 18).await["rejected"], 0);
+    // The customers wait for their answers. At a fixed rate, a slow machine would exceed `grpc.max_calls`.
+    let mut pace = tokio::time::interval(SECOND / 10);
+    for _ in 0..180 {
+        pace.tick().await;
+        try_join_all([(); 10].map(|()| shop.customers.try_place("latte", "tok_good"))).await.unwrap();
+    }
 
     shop.execute(INVENTORY, COMMIT_EVERY_FIVE_SECONDS).await;
     shop.start(INVENTORY, &[("BREW__CONSUMER__BATCH_MAX_RECORDS", "10")]).await;
