@@ -82,6 +82,14 @@ impl Stage {
         testkit::until("all rows to be published", is_drained).await;
     }
 
+    /// An active slot is not enough, because a publisher first sweeps the table, and would find the test's rows there.
+    pub(crate) async fn until_streaming(&self) {
+        let streaming = "select count(*) from pg_replication_slots, outbox_stream
+                          where database = current_database() and active and swept_lsn is not null";
+        let is_streaming = async || (self.number(streaming).await == 1).then_some(());
+        testkit::until("an active replication slot and the first sweep", is_streaming).await;
+    }
+
     /// Starts a publisher with the additional settings `more`.
     pub(crate) fn publisher(&self, more: &[(&str, &str)]) -> Service {
         Service::start(PROGRAM, &["--batch-size", BATCH], &self.settings(more))

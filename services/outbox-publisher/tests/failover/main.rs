@@ -16,18 +16,9 @@ mod connector;
 use common::{Stage, terminate};
 use testkit::{Server, Service};
 
-const ACTIVE_SLOTS: &str =
-    "select count(*) from pg_replication_slots where active and database = current_database()";
 /// Selects the LSN that the CDC publisher stored after its last sweep. In a sweep, the publisher reads pending rows
 /// from the table instead of the WAL.
 const SWEPT_LSN: &str = "select coalesce(swept_lsn - '0/0'::pg_lsn, 0)::bigint from outbox_stream";
-
-async fn until_streaming(stage: &Stage) {
-    testkit::until("the replication slot to be active", async || {
-        (stage.number(ACTIVE_SLOTS).await == 1).then_some(())
-    })
-    .await;
-}
 
 /// Starts a Postgres primary, its standby server and two publishers in CDC mode. If `sync_slots` is true, the standby
 /// server keeps a copy of the replication slot.
@@ -36,7 +27,7 @@ async fn start_cluster(sync_slots: bool) -> (Server, Stage, [Service; 2]) {
     server.add_standby(sync_slots).await;
     let stage = Stage::cdc_in(server.database(outbox::migrations("shop")).await, testkit::kafka()).await;
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(1000, 100).await;
     stage.until_published().await;
     testkit::until("the first sweep", async || (stage.number(SWEPT_LSN).await > 0).then_some(())).await;
@@ -93,7 +84,7 @@ async fn cdc_resumes_from_the_synced_slot_without_duplicates_after_a_planned_pos
     }
     server.fail_over(true).await;
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(1000, 100).await;
     stage.until_published().await;
     let copies = "select count(*) from pg_replication_slots where synced and active";

@@ -9,19 +9,9 @@ use crate::{
     support::{SHORT_TIMEOUTS, env_number},
 };
 
-const ACTIVE_SLOTS: &str =
-    "select count(*) from pg_replication_slots where active and database = current_database()";
-
 /// Creates a `Stage` in CDC mode on a Postgres server that only this test uses.
 async fn stage_on(server: &Server) -> Stage {
     Stage::cdc_in(server.database(outbox::migrations("shop")).await, testkit::kafka()).await
-}
-
-async fn until_streaming(stage: &Stage) {
-    testkit::until("the replication slot to be active", async || {
-        (stage.number(ACTIVE_SLOTS).await == 1).then_some(())
-    })
-    .await;
 }
 
 /// Switches between polling and CDC `BREW_SWITCHES` times (100 by default), under load and with two publishers.
@@ -41,7 +31,7 @@ async fn cdc_loses_no_event_if_postgres_crashes() {
     let mut server = Server::start().await;
     let stage = stage_on(&server).await;
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     for _ in 0..3 {
         stage.append(5000, 100).await;
         testkit::until("some progress", async || (stage.pending().await < 5000).then_some(())).await;
@@ -59,7 +49,7 @@ async fn cdc_loses_no_event_if_postgres_invalidates_the_replication_slot() {
     let server = Server::start().await;
     let stage = stage_on(&server).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(300, 50).await;
     stage.until_published().await;
     publisher.signal(Signal::SIGSTOP);
@@ -79,7 +69,7 @@ async fn cdc_loses_no_event_if_postgres_invalidates_the_replication_slot() {
     testkit::until("the slot to be lost", lost).await;
     publisher.signal(Signal::SIGCONT);
     stage.until_published().await;
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(300, 50).await;
     stage.until_published().await;
     terminate(publisher).await;
@@ -93,7 +83,7 @@ async fn cdc_delivers_every_event_in_order_if_the_leader_freezes() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let points = [&SHORT_TIMEOUTS[..], &[("FAILPOINTS", "producer-all-enqueued=delay(50)")]].concat();
     let frozen = stage.publisher(&points);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     let other = stage.publisher(&SHORT_TIMEOUTS);
     stage.append(2000, 50).await;
     testkit::until("some progress", async || (stage.pending().await < 2000).then_some(())).await;

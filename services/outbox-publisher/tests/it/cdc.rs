@@ -5,7 +5,7 @@ use testkit::run_to_end;
 
 use crate::{
     common::{CRASH_POINTS, PROGRAM, Repeats, Stage, crash_at, switch_modes, terminate},
-    support::{SLOT, until_streaming},
+    support::SLOT,
 };
 
 #[tokio::test]
@@ -27,7 +27,7 @@ async fn cdc_loses_no_event_if_the_publisher_crashes_while_sending_the_backlog_a
         assert!(!dead.success(), "{point}");
         stage.append(200, 50).await;
         let publisher = stage.publisher(&[]);
-        until_streaming(&stage).await;
+        stage.until_streaming().await;
         stage.append(200, 50).await;
         stage.until_published().await;
         terminate(publisher).await;
@@ -42,7 +42,7 @@ async fn cdc_publisher_sends_no_duplicates_after_a_clean_restart() {
     for _ in 0..3 {
         stage.append(300, 50).await;
         let publisher = stage.publisher(&[]);
-        until_streaming(&stage).await;
+        stage.until_streaming().await;
         stage.append(300, 50).await;
         stage.until_published().await;
         terminate(publisher).await;
@@ -58,7 +58,7 @@ async fn cdc_loses_no_event_if_the_slot_is_dropped_while_no_publisher_runs() {
     for is_recreated in [false, true] {
         let stage = Stage::cdc(testkit::kafka()).await;
         let publisher = stage.publisher(&[]);
-        until_streaming(&stage).await;
+        stage.until_streaming().await;
         stage.append(300, 50).await;
         stage.until_published().await;
         terminate(publisher).await;
@@ -83,7 +83,7 @@ async fn cdc_loses_no_event_if_the_slot_is_dropped_while_no_publisher_runs() {
 async fn cdc_loses_no_event_if_the_slot_is_dropped_while_a_publisher_runs() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     let client = stage.database.client().await;
     let end_reader =
         format!("select pg_terminate_backend(active_pid, 5000) from pg_replication_slots where {SLOT}");
@@ -98,7 +98,7 @@ async fn cdc_loses_no_event_if_the_slot_is_dropped_while_a_publisher_runs() {
         client.batch_execute(&drop).await.ok();
         stage.append(300, 50).await;
         stage.until_published().await;
-        until_streaming(&stage).await;
+        stage.until_streaming().await;
     }
     terminate(publisher).await;
     stage.assert_delivered().await;
@@ -109,7 +109,7 @@ async fn cdc_loses_no_event_if_the_slot_is_dropped_while_a_publisher_runs() {
 async fn cdc_advances_the_slot_of_an_idle_outbox_past_the_wal_that_other_tables_write() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     let client = stage.database.client().await;
     let write = "create table busy as
                  select repeat(md5(n::text), 30) as text from generate_series(1, 300000) n";
@@ -134,7 +134,7 @@ async fn cdc_advances_the_slot_of_an_idle_outbox_past_the_wal_that_other_tables_
 async fn cdc_loses_no_event_if_the_publisher_is_killed_partway_through_a_large_transaction() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(20_000, 500).await;
     let part = async || (stage.pending().await < 20_000).then_some(());
     testkit::until("a part to be marked", part).await;
@@ -179,7 +179,7 @@ async fn polling_continues_while_the_switch_to_cdc_waits_for_an_open_transaction
     assert_eq!(outbox::mode(&observer).await.unwrap(), outbox::Mode::Polling);
     writer.batch_execute("commit").await.unwrap();
     switch.await.unwrap();
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(100, 10).await;
     stage.until_published().await;
     terminate(publisher).await;
@@ -225,7 +225,7 @@ async fn cdc_ignores_the_stored_lsns_of_an_outbox_that_was_copied_from_another_s
         for _ in 0..2 {
             stage.append(100, 10).await;
             stage.until_published().await;
-            until_streaming(&stage).await;
+            stage.until_streaming().await;
         }
         terminate(publisher).await;
         stage.assert_delivered().await;
@@ -254,7 +254,7 @@ async fn exit_when_drained_flag_stops_a_cdc_publisher_if_the_outbox_is_paused() 
 async fn cdc_publishes_blocked_rows_in_order_after_the_parked_row_ahead_of_them_is_discarded() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[("BREW__KAFKA__MAX_MESSAGE_BYTES", "3000")]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(100, 10).await;
     let large = format!(
         "insert into outbox (aggregate_id, topic, payload) values ('order-3', '{}', to_jsonb(repeat('x', 4000)))",
@@ -325,7 +325,7 @@ async fn cdc_loses_no_event_if_postgres_terminates_the_publishers_sessions() {
     let end_sessions = "select count(pg_terminate_backend(pid)) from pg_stat_activity
                          where datname = current_database() and application_name like 'brew-relay%'";
     for _ in 0..5 {
-        until_streaming(&stage).await;
+        stage.until_streaming().await;
         stage.append(2000, 50).await;
         testkit::until("some progress", async || (stage.pending().await < 2000).then_some(())).await;
         client.batch_execute(end_sessions).await.unwrap();

@@ -4,10 +4,7 @@
 use nix::sys::signal::Signal;
 use testkit::{Server, Service, TestDatabase, free_address, http_get, run_to_end, until};
 
-use crate::{
-    common::{PROGRAM, Stage, terminate},
-    support::until_streaming,
-};
+use crate::common::{PROGRAM, Stage, terminate};
 
 /// Starts a publisher in CDC mode and waits until it has published a new row. Returns the publisher and its admin
 /// address.
@@ -126,11 +123,11 @@ async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replicat
     stage.append(300, 50).await;
     stage.until_published().await;
     admin.batch_execute(&format!("alter role {login} replication")).await.unwrap();
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     terminate(publisher).await;
     for _ in 0..2 {
         let publisher = stage.publisher(&[]);
-        until_streaming(&stage).await;
+        stage.until_streaming().await;
         stage.append(300, 50).await;
         stage.until_published().await;
         publisher.signal(Signal::SIGKILL);
@@ -144,7 +141,7 @@ async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replicat
     terminate(publisher).await;
     admin.batch_execute(&format!("alter role {login} replication")).await.unwrap();
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     terminate(publisher).await;
     // Without REPLICATION, the publisher cannot drop the slot, and `outbox_shard.streamed` still reserves the shards
     // for CDC. The switch to polling must work anyway.
@@ -171,7 +168,7 @@ async fn cdc_skips_an_unreachable_host_in_a_multi_host_url() {
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     }
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(100, 10).await;
     stage.until_published().await;
     terminate(publisher).await;

@@ -5,7 +5,7 @@ use testkit::{Server, until};
 
 use crate::{
     common::{Stage, terminate},
-    support::{SLOT, until_streaming},
+    support::SLOT,
 };
 
 const OMIT_TABLE: &str = "alter publication brew_outbox drop table outbox";
@@ -14,7 +14,7 @@ const ADD_TABLE: &str = "alter publication brew_outbox add table outbox";
 async fn started() -> (Stage, testkit::Service) {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     for _ in 0..2 {
         stage.append(10, 5).await;
         stage.until_published().await;
@@ -128,7 +128,7 @@ async fn cdc_publisher_advances_the_replication_slot_when_run_with_the_exit_when
 async fn cdc_recreates_the_replication_slot_if_postgres_cannot_decode_the_retained_wal() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.append(300, 50).await;
     stage.until_published().await;
     terminate(publisher).await;
@@ -157,7 +157,7 @@ async fn cdc_recreates_the_replication_slot_if_postgres_cannot_decode_the_retain
 async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     // When a new publisher receives its first rows from the WAL, it queries the table to check that they are still
     // pending. Publish some rows now, so that the row under test is handled without that query.
     stage.append(100, 10).await;
@@ -180,7 +180,7 @@ async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set(
 async fn cdc_publishes_from_the_wal_to_a_topic_that_is_created_after_startup() {
     let mut stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    until_streaming(&stage).await;
+    stage.until_streaming().await;
     stage.topic = testkit::topic(&stage.kafka, None).await;
     testkit::until("rows to be published without a sweep", async || {
         let swept = "select (swept_lsn - '0/0')::bigint from outbox_stream";

@@ -1,9 +1,6 @@
 //! A row that Postgres cannot read or that Kafka rejects is parked, and blocks only its own aggregate.
 
-use crate::{
-    common::{Stage, terminate},
-    support::until_streaming,
-};
+use crate::common::{Stage, terminate};
 
 /// An SQL expression for text that Postgres cannot convert to UTF-8. The byte 0x81 alone is invalid in UTF-8, and
 /// stands for no character in WIN1252.
@@ -17,7 +14,7 @@ async fn publisher_parks_a_row_that_postgres_cannot_convert_to_utf8() {
         let publisher = stage.publisher(&[]);
         if cdc {
             testkit::stream(&stage.database).await;
-            until_streaming(&stage).await;
+            stage.until_streaming().await;
         }
         let rows = format!(
             "insert into outbox (aggregate_id, topic, payload)

@@ -2,7 +2,7 @@
 
 use testkit::{TestDatabase, run_to_end};
 
-use crate::common::{PROGRAM, Stage};
+use crate::common::PROGRAM;
 
 /// An outbox table as an application might have had it before adopting Brew.
 pub(crate) const OLD_TABLE: &str = "
@@ -52,15 +52,4 @@ pub(crate) async fn first_fix(url: &str) -> String {
         .find_map(|line| line.trim().strip_prefix("fix: "))
         .unwrap()
         .to_owned()
-}
-
-/// An active slot is not enough, because a publisher first sweeps the table, and would find the test's rows there.
-pub(crate) async fn until_streaming(stage: &Stage) {
-    let streaming = format!(
-        "select count(*) from pg_replication_slots, outbox_stream where {SLOT} and active and swept_lsn is not null"
-    );
-    testkit::until("an active replication slot and the first sweep", async || {
-        (stage.number(&streaming).await == 1).then_some(())
-    })
-    .await;
 }
