@@ -101,14 +101,14 @@ impl Case {
     }
 
     async fn make_and_undo(&self, shop: &Shop) {
-        let warm_up = last_id(shop).await;
-        until("the traffic", async || (last_id(shop).await > warm_up + 10).then_some(())).await;
+        let warm_up = shop.last_order_id().await;
+        until("the traffic", async || (shop.last_order_id().await > warm_up + 10).then_some(())).await;
 
         let session = self.mistake.make(shop, self.service).await;
         let began = Instant::now();
         let touched = match self.touched {
             ALL => None,
-            some => Some(some.replace(":last_earlier_id", &last_id(shop).await.to_string())),
+            some => Some(some.replace(":last_earlier_id", &shop.last_order_id().await.to_string())),
         };
 
         if let Some(finding) = self.finding {
@@ -135,7 +135,7 @@ impl Case {
 
 /// `untouched` is a condition on order-service's `orders`.
 async fn assert_others_finish(shop: &Shop, untouched: &str) {
-    let orders = format!("orders where {untouched} and id <= {}", last_id(shop).await);
+    let orders = format!("orders where {untouched} and id <= {}", shop.last_order_id().await);
     shop.await_count(ORDERS, &format!("{orders} and status in ('pending', 'confirmed')"), 0).await;
     assert_eq!(shop.count(ORDERS, &format!("{orders} and cancel_reason = 'timed_out'")).await, 0);
 
@@ -146,10 +146,6 @@ async fn assert_others_finish(shop: &Shop, untouched: &str) {
     let slowest_ms = shop.database(ORDERS).number(&slowest).await;
     println!("the slowest of {} untouched orders took {slowest_ms} ms", shop.count(ORDERS, &orders).await);
     assert!(slowest_ms <= MAX_UNTOUCHED_MS);
-}
-
-async fn last_id(shop: &Shop) -> i64 {
-    shop.database(ORDERS).number("select max(id) from orders").await
 }
 
 async fn reports(shop: &Shop, finding: Finding) -> bool {

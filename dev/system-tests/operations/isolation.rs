@@ -89,8 +89,7 @@ async fn failing_burst_and_its_redrive_hold_up_no_other_order() {
 
     shop.start(INVENTORY, &[]).await;
     shop.brew("dlq redrive --all").await;
-    // A repeated request can leave a gap in the ids, so the number of orders is not the last id.
-    let last_id = shop.database(ORDERS).number("select max(id) from orders").await;
+    let last_id = shop.last_order_id().await;
     shop.customers.load(12, SECOND).await;
     shop.await_count(ORDERS, &format!("{COMPLETED} and id > {last_id}"), 12).await;
     await_dead_letters(&shop, 60).await;

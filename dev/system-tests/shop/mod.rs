@@ -271,6 +271,11 @@ impl Shop {
         self.database(service).number(&format!("select count(*) from {rows}")).await
     }
 
+    /// A repeated request can leave a gap in the ids, so this can exceed the number of orders.
+    pub async fn last_order_id(&self) -> i64 {
+        self.database(ORDERS).number("select max(id) from orders").await
+    }
+
     pub async fn await_count(&self, service: &str, rows: &str, expected: i64) {
         let (client, sql) = (self.database(service).client().await, format!("select count(*) from {rows}"));
         let reached =
