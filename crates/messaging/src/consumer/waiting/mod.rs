@@ -28,9 +28,6 @@ const MAX_RECORDS: usize = 10_000;
 const MAX_BYTES: usize = 32 * 1024 * 1024;
 /// Retries can run for this long before new records get their turn.
 pub(super) const RETRY_BURST: Duration = Duration::from_millis(100);
-/// Every second retry prefers an event with at most this many failures, so that a brief conflict does not queue behind
-/// a lasting fault. If every retry did, a stream of new failures could starve the older ones.
-const EARLY_RETRIES: u32 = 3;
 
 /// What an event's error points to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +56,9 @@ pub(super) struct Waiting {
     read_offsets: BTreeMap<TopicPartition, i64>,
     /// Until then, retries have used their half of the time.
     next_retry_share: Option<Instant>,
-    prefers_early_retry: bool,
+    /// Every second retry goes to the event with the fewest failures, so that a brief conflict does not queue behind a
+    /// lasting fault. If every retry did, a stream of new failures could starve the older ones.
+    prefers_fewest_failures: bool,
 }
 
 struct Lane {
@@ -74,8 +73,8 @@ struct Lane {
 }
 
 impl Lane {
-    fn has_failed_often(&self) -> bool {
-        self.failure.as_ref().is_some_and(|failure| failure.attempts > EARLY_RETRIES)
+    fn failures(&self) -> u32 {
+        self.failure.as_ref().map_or(0, |failure| failure.attempts)
     }
 }
 
@@ -101,7 +100,7 @@ impl Waiting {
             bytes: 0,
             read_offsets: BTreeMap::new(),
             next_retry_share: None,
-            prefers_early_retry: true,
+            prefers_fewest_failures: true,
         }
     }
 
@@ -200,8 +199,8 @@ impl Waiting {
         }
         let due = self.lanes.iter_mut().filter(|(_, lane)| lane.due_at <= now);
         let (key, lane) =
-            due.min_by_key(|(_, lane)| (self.prefers_early_retry && lane.has_failed_often(), lane.due_at))?;
-        self.prefers_early_retry = !self.prefers_early_retry;
+            due.min_by_key(|(_, lane)| (self.prefers_fewest_failures.then(|| lane.failures()), lane.due_at))?;
+        self.prefers_fewest_failures = !self.prefers_fewest_failures;
 
         // A bad key's time counts from the read. If each of its events got 30 seconds of its own, a busy key would fill
         // the memory, and so stop all others.

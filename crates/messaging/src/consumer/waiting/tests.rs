@@ -326,6 +326,24 @@ fn stream_of_new_failures_does_not_starve_an_older_event() {
 }
 
 #[test]
+fn brief_conflict_does_not_queue_behind_a_stream_of_lasting_failures() {
+    let mut member = Member::new();
+    member.attempt_time = Duration::from_millis(100);
+    let mut keys = 0..;
+    let mut fail_for = |member: &mut Member, seconds: usize| {
+        for key in keys.by_ref().take(2 * seconds) {
+            member.send(key, "created", Duration::MAX);
+            member.run_for(SECOND / 2);
+        }
+    };
+    fail_for(&mut member, 60);
+
+    let brief = member.send("a", "created", member.elapsed() + SECOND / 2);
+    fail_for(&mut member, 3);
+    assert!(member.applied.contains(&brief));
+}
+
+#[test]
 fn busy_bad_key_does_not_fill_the_memory() {
     let mut member = Member::new();
     for _ in 0..300 {
