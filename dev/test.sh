@@ -190,9 +190,18 @@ run_slow() {
 
 run_mistakes() {
     build_programs
-    list_tests --workspace --test mistakes | PATTERN=$1 awk '$NF ~ ENVIRON["PATTERN"]' >"$RESULTS/tests"
+    local selected=$RESULTS/selected
+    list_tests --workspace --test mistakes | PATTERN=$1 awk '$NF ~ ENVIRON["PATTERN"]' >"$selected"
+
     # One shop under this traffic needs most of a core, and the cases check how long an order takes.
-    LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers "$CORES"
+    # This case needs up to 1.4 cores, because it splits nearly every batch. It therefore runs alone.
+    local heaviest=row_lock_in_inventory
+    if grep $heaviest "$selected" >"$RESULTS/tests"; then
+        LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers 1
+    fi
+    if grep -v $heaviest "$selected" >>"$RESULTS/tests"; then
+        LIMIT_S=$SLOW_LIMIT_S run_on_temporary_servers "$CORES"
+    fi
     report
 }
 
