@@ -116,12 +116,12 @@ impl Gateway {
         }
         let answer = match self.send("POST", &path, request(&call.idempotency_key)).await {
             Ok(answer) => answer,
-            Err(error) => return Answer::Unclear(error.without_url().to_string()),
+            Err(error) => return Answer::Unclear(self.describe(error)),
         };
         let status = answer.status();
         match answer.json::<Body>().await {
             Ok(body) => classify(call, is_cancelled, status, body),
-            Err(error) => Answer::Unclear(error.without_url().to_string()),
+            Err(error) => Answer::Unclear(self.describe(error)),
         }
     }
 
@@ -145,13 +145,18 @@ impl Gateway {
         sent
     }
 
+    /// Operators read this text, and the URL may hold a password.
+    fn describe(&self, error: reqwest::Error) -> String {
+        format!("{}: {}", self.host, telemetry::chain(&error.without_url()))
+    }
+
     /// Queries the provider for the authorization that `call` refers to. If `call` has no authorization id, fetches the
     /// order's newest authorization with the same amount and currency.
     async fn look_up(&self, call: &Call) -> Result<Option<Authorization>, String> {
         let request = self.client.get(format!("{}/v1/references/{}", self.url, call.order_id));
         let answer = self.send("GET", "/v1/references/{reference}", request).await;
-        let answer = answer.map_err(|error| error.without_url().to_string())?;
-        let found: LookupResponse = answer.json().await.map_err(|error| error.without_url().to_string())?;
+        let answer = answer.map_err(|error| self.describe(error))?;
+        let found: LookupResponse = answer.json().await.map_err(|error| self.describe(error))?;
         let is_ours = |known: &Authorization| match call.authorization_id() {
             Some(id) => id == known.authorization_id,
             None => {
@@ -278,5 +283,16 @@ mod tests {
             Answer::Settled(Outcome::Refused("card_declined".to_owned()))
         );
         assert!(matches!(answer(Operation::Refund, 402, Some("too late")), Answer::Unexpected(_)));
+    }
+
+    #[tokio::test]
+    async fn failed_request_names_the_host_and_the_cause_but_no_password() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://shop:secret@{}", silent.local_addr().unwrap());
+        let gateway = Gateway::new(&url, Duration::from_millis(50), Duration::MAX).unwrap();
+
+        let text = gateway.describe(gateway.client.get(&url).send().await.unwrap_err());
+        assert!(text.starts_with("127.0.0.1: ") && text.ends_with("timed out"), "{text}");
+        assert!(!text.contains("secret"), "{text}");
     }
 }
