@@ -10,6 +10,8 @@ use crate::problem::{Result, panel};
 /// The alerts `OrderTimeoutsAreSuspended`, `OrdersAreStuck` and `CallsAreNotAnswered` fire later than these.
 const STALL_S: i32 = 60;
 const STUCK_S: i32 = 240;
+/// An order times out after this long by default, so the shop is then losing sales.
+const FAILING_CALL_S: i32 = 60;
 
 /// No probe runs before order-service has started its first restore check.
 const STALL: &str = "
@@ -27,10 +29,10 @@ const STUCK_ORDER: &str = "
      where created_at < now() - $1 * interval '1 second' order by created_at limit 1";
 
 const STUCK_CALLS: &str = "
-    (select order_id, operation, 'is set aside' as fate, last_error from gateway_calls
+    (select order_id, operation, 'is set aside' as fate, last_error, count(*) over () as calls from gateway_calls
       where state = 'stuck' order by id limit 1)
     union all
-    (select order_id, operation, 'keeps failing', last_error from gateway_calls
+    (select order_id, operation, 'keeps failing', last_error, count(*) over () from gateway_calls
       where state = 'pending' and first_tried_at < now() - $1 * interval '1 second' order by first_tried_at limit 1)";
 
 /// A service that has never started has no check.
@@ -118,12 +120,17 @@ impl Service<'_> {
 
     async fn of_calls(&mut self) -> Result<Vec<Finding>> {
         let mut findings = Vec::new();
-        for row in self.query(STUCK_CALLS, STUCK_S).await? {
+        for row in self.query(STUCK_CALLS, FAILING_CALL_S).await? {
             let order: &str = row.try_get("order_id")?;
             let operation: &str = row.try_get("operation")?;
             let fate: &str = row.try_get("fate")?;
-            let finding =
-                Finding::new(Kind::StuckCall, format!("{order}: its {operation} {fate}"), self.find(order));
+            let other_calls = row.try_get::<_, i64>("calls")? - 1;
+
+            let mut summary = format!("{order}: its {operation} {fate}");
+            if other_calls > 0 {
+                summary += &format!(", like {other_calls} other call(s) to the payment provider");
+            }
+            let finding = Finding::new(Kind::StuckCall, summary, self.find(order));
             findings.push(Finding { detail: row.try_get("last_error")?, ..finding });
         }
         Ok(findings)
