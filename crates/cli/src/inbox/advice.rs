@@ -66,6 +66,8 @@ impl Advice {
             note("No member of the group is running. Start the consumer, or read its log.");
         } else if status.receiver_problem.is_some() {
             note("The receiver is not ready. Fix that cause, and it continues by itself.");
+        } else if !status.held_offsets.is_empty() {
+            note("An event keeps failing. Fix the error in the consumer's log, and it continues by itself.");
         } else if has_lag && !status.is_paused {
             note(
                 "If the lag stays, read the members' logs. An open transaction or a slow broker can hide records.",

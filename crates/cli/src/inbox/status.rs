@@ -188,7 +188,7 @@ fn show_state(Report { consumer, status, watch, .. }: &Report, pause: Option<&st
     let registration = match watch {
         Some(_) => "watched",
         None if status.is_registered => "registered",
-        None => "not registered",
+        None => "not registered, which only a receiver or a watch needs",
     };
     field("consumer", consumer);
     field("state", if status.is_paused { pause.unwrap_or("paused") } else { registration });
@@ -208,7 +208,10 @@ fn show_group(GroupState { name, description, lags, expired, has_offsets, .. }: 
 /// `options` select the consumer and its database.
 fn show_inbox(Report { status, events, watch, .. }: &Report, options: &str) {
     let ConsumerStatus { parked, retrying, queued, bytes, keys_behind_dead_letters, .. } = *status;
-    field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
+    // A Rust consumer's events wait in its memory, where they cannot be counted.
+    if status.held_offsets.is_empty() || status.waiting() > 0 {
+        field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
+    }
     watch.iter().for_each(WatchReport::show);
 
     let backlog: i64 = status.backlog.iter().map(|backlog| backlog.events).sum();
