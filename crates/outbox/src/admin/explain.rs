@@ -122,7 +122,9 @@ impl Explanation {
                 "wait if brew-relay holds the lock; otherwise end that process with pg_terminate_backend"
                     .to_owned()
             }
-            _ => "check that a publisher is running and ready (/readyz)".to_owned(),
+            _ => "check that a publisher is running and ready (/readyz), and read its log; \
+                  with the publisher's own login, `doctor` checks its privileges"
+                .to_owned(),
         }
     }
 }

@@ -68,7 +68,10 @@ pub(super) async fn are_usable(
         return Ok(false);
     }
     if drift.is_empty() {
-        report.ok("the schema is up to date, and this login has the privileges to publish");
+        let login = texts(client, "select session_user::text").await?.concat();
+        report.ok(format_args!(
+            "the schema is up to date, and the login {login} has the privileges to publish"
+        ));
     }
     Ok(true)
 }
