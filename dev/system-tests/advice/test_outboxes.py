@@ -189,6 +189,7 @@ def test_row_is_too_large(site: Site, publisher: Process, cure: str) -> None:
     output = site.follow("failed-rows", "10000")
     limited.stop()
     publisher.start()
+    assert f"topic {site.name}" in site.accept(output, "brewctl doctor", "|| true")
     site.accept(output, f"outbox {cure}")
     site.assert_repaired(given_up=int(cure == "discard"))
 

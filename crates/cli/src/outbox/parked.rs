@@ -70,6 +70,8 @@ pub(super) async fn list(selector: &OutboxSelector, json: bool) -> anyhow::Resul
     }
     line(table);
 
+    let options = selector.databases.advisor().await.for_outbox(&selector.one().await?);
+    offer("check the topics and their settings", &format!("brewctl doctor{options}"));
     offer_other_topic(selector, &found);
     if found.iter().any(|row| row.parked) {
         offer("send them again once the cause is fixed", &selector.command("redrive --all"));
@@ -124,12 +126,20 @@ pub(super) async fn decide(
         selection.ids = Some(ids.clone());
         force.check(decision.selector.objection(&client, &selection)).await?;
     }
+
+    let mut may_arrive_late = false;
     for id in ids {
         match decide_one(&mut client, action, id, &decision).await {
             // The row was published after `--all` or `--key` selected it, so skip it.
             Err(::outbox::Error::NotParked(_)) if decision.outbox_id.is_empty() => {}
-            decided => decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?,
+            decided => {
+                let row = decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?;
+                may_arrive_late |= action == Action::Redrive && row.parked && row.behind == 0;
+            }
         }
+    }
+    if may_arrive_late {
+        note("If a row's later events were released, as by skip-head, it arrives after them.");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -184,7 +194,7 @@ async fn decide_one(
     action: Action,
     id: i64,
     decision: &Decision,
-) -> Result<(), ::outbox::Error> {
+) -> Result<Parked, ::outbox::Error> {
     let decider = decision.attribution.decider();
     let row = ::outbox::decide(client, action, id, decider, decision.dry_run).await?;
     line(format_args!(
@@ -194,8 +204,5 @@ async fn decide_one(
         printable(&row.aggregate_id),
         row.behind
     ));
-    if action == Action::Redrive && row.parked && row.behind == 0 {
-        note("  if later events of this aggregate were already published, this one arrives out of order");
-    }
-    Ok(())
+    Ok(row)
 }
