@@ -6,18 +6,22 @@ use std::{
     process::{Command, ExitCode, Stdio},
 };
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use cli_common::output::line;
 use database::internal::url_from_environment;
 use local_dev::internal::{dev::Running, service_command};
 use operations::{
-    Database,
+    Database, Databases,
     internal::{Advisor, url_word},
 };
 use outbox::internal::shell_word;
 
-use crate::selector::{OUTBOX_URL, Selector, announce_change, refuse_fallback, require_among};
+use crate::{
+    offer::offer,
+    selector::{OUTBOX_URL, Selector, announce_change, refuse_fallback, require_among},
+    target::Target,
+};
 
 const URL_HELP: &str = "Options:
       --url <URL>
@@ -122,6 +126,10 @@ pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::R
             selection.select(&database, &format!("--url {}", url_word(&database)));
         }
 
+        if prints_fixes && url.is_none() && target.config.is_none() && !has_connector {
+            refuse_shop_server(&target).await?;
+        }
+
         let dev = if target.config.is_some() || has_connector { Running::default() } else { Running::find() };
         let mut url = if url.is_some() { url } else { url_from_variables()? };
         if url.is_none()
@@ -158,6 +166,23 @@ pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::R
     let output = command.stderr(Stdio::inherit()).output().context("failed to start outbox-publisher")?;
     line(selection.insert_into(String::from_utf8_lossy(&output.stdout).trim_end()));
     Ok(output.status.code().map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)))
+}
+
+/// For the shop, `DATABASE_URL` names the maintenance database. `doctor` would advise installing an outbox there.
+async fn refuse_shop_server(target: &Target) -> anyhow::Result<()> {
+    let is_maintenance = |url: &String| Database::at(url).is_ok_and(|database| database.name == "postgres");
+    let Some(url) = url_from_environment().filter(is_maintenance) else { return Ok(()) };
+    // An unreachable database passes for the shop's, although it may have an outbox.
+    if operations::connect(&url).await.is_err() {
+        return Ok(());
+    }
+    let Ok(Databases::Shop(all)) = target.databases().await else { return Ok(()) };
+
+    let options = target.advisor().shared();
+    for Database { name, .. } in all {
+        offer(&format!("check {name}"), &format!("brewctl doctor{options} --source {name}"));
+    }
+    bail!("DATABASE_URL names the shop's server; select one of its databases with --source")
 }
 
 /// What the commands in `doctor`'s fixes need in order to select the same database. The publisher cannot know that,
