@@ -72,12 +72,37 @@ def test_paused_outbox_stalls_an_order(shop: Shell) -> None:
 def test_provider_fails(shop: Shell) -> None:
     sql("payment_gateway", REFUSE.format("update on authorizations"))
     place_order(shop)
-    age = "update gateway_calls set first_tried_at = now() - interval '5 minutes' where last_error is not null"
-    until("a failed call", lambda: sql("payment_service", f"{age} and state = 'pending' returning id"))
+    place_order(shop)
+    age = "update gateway_calls set first_tried_at = now() - interval '1 minute' where last_error is not null"
+    until("two failed calls", lambda: len(sql("payment_service", f"{age} and state = 'pending' returning id")) == 2)
 
     shop.follow("stuck-call", "503 Service Unavailable")
+    assert "like 1 other call" in shop.findings()["stuck-call"]["summary"]
     sql("payment_gateway", "drop function refuse cascade")
     assert_repaired(shop)
+
+
+def test_stock_row_is_locked(shop: Shell) -> None:
+    runbook = Path(__file__).parents[3] / "docs/operations/runbook.md"
+    find_holder = re.findall(r"```sql\n(select pid, [^`]*)```", runbook.read_text())[0]
+    with psycopg.connect(os.environ["BREW_TEST_POSTGRES"], dbname="inventory_service") as session:
+        session.execute("select from stock where sku = 'latte' for update")
+        place_order(shop)
+
+        output = shop.follow("retrying-events", "Fix the error in the consumer's log")
+        assert "0 retrying" not in output
+        assert "add members" not in output
+        holder = session.info.backend_pid
+        until("the lock's holder", lambda: holder in [row[0] for row in sql("inventory_service", find_holder)])
+    assert_repaired(shop)
+
+
+def test_doctor_asks_for_one_of_the_databases(shop: Shell) -> None:
+    refusal = shop.try_run("brewctl doctor")
+    assert refusal.returncode == 1
+    assert "migrate" not in refusal.stdout + refusal.stderr
+
+    assert "the login brew has the privileges" in shop.accept(refusal.stderr, "--source payment-service")
 
 
 def test_database_is_restored(shop: Shell) -> None:
