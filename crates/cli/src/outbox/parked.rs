@@ -127,19 +127,21 @@ pub(super) async fn decide(
         force.check(decision.selector.objection(&client, &selection)).await?;
     }
 
-    let mut may_arrive_late = false;
+    let mut has_warned = false;
     for id in ids {
         match decide_one(&mut client, action, id, &decision).await {
             // The row was published after `--all` or `--key` selected it, so skip it.
             Err(::outbox::Error::NotParked(_)) if decision.outbox_id.is_empty() => {}
             decided => {
                 let row = decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?;
-                may_arrive_late |= action == Action::Redrive && row.parked && row.behind == 0;
+                if action == Action::Redrive && row.parked && row.behind == 0 && !has_warned {
+                    note(
+                        "  a redriven row arrives out of order if later events of its aggregate were published",
+                    );
+                    has_warned = true;
+                }
             }
         }
-    }
-    if may_arrive_late {
-        note("If a row's later events were released, as by skip-head, it arrives after them.");
     }
     Ok(ExitCode::SUCCESS)
 }
