@@ -89,7 +89,7 @@ def test_stock_row_is_locked(shop: Shell) -> None:
         session.execute("select from stock where sku = 'latte' for update")
         place_order(shop)
 
-        output = shop.follow("retrying-events", "Fix the error in the consumer's log")
+        output = shop.follow("retrying-events", "Read the consumer's log")
         assert "0 retrying" not in output
         assert "add members" not in output
         holder = session.info.backend_pid

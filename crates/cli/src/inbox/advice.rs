@@ -67,7 +67,7 @@ impl Advice {
         } else if status.receiver_problem.is_some() {
             note("The receiver is not ready. Fix that cause, and it continues by itself.");
         } else if !status.held_offsets.is_empty() {
-            note("An event keeps failing. Fix the error in the consumer's log, and it continues by itself.");
+            note("An event keeps failing. Read the consumer's log, and fix the cause.");
         } else if has_lag && !status.is_paused {
             note(
                 "If the lag stays, read the members' logs. An open transaction or a slow broker can hide records.",
