@@ -85,15 +85,18 @@ def test_provider_fails(shop: Shell) -> None:
 def test_stock_row_is_locked(shop: Shell) -> None:
     runbook = Path(__file__).parents[3] / "docs/operations/runbook.md"
     find_holder = re.findall(r"```sql\n(select pid, [^`]*)```", runbook.read_text())[0]
-    with psycopg.connect(os.environ["BREW_TEST_POSTGRES"], dbname="inventory_service") as session:
+    server = os.environ["BREW_TEST_POSTGRES"]
+    with psycopg.connect(server, dbname="inventory_service") as session:
         session.execute("select from stock where sku = 'latte' for update")
         place_order(shop)
 
         output = shop.follow("retrying-events", "Read the consumer's log")
         assert "0 retrying" not in output
         assert "add members" not in output
-        holder = session.info.backend_pid
-        until("the lock's holder", lambda: holder in [row[0] for row in sql("inventory_service", find_holder)])
+
+        # This role cannot see the details of other roles' sessions.
+        with psycopg.connect(server, dbname="inventory_service", options="-c role=pg_signal_backend") as operator:
+            assert operator.execute(find_holder).fetchall()[0][0] == session.info.backend_pid
     assert_repaired(shop)
 
 
