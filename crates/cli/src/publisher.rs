@@ -172,7 +172,7 @@ pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::R
 async fn refuse_shop_server(target: &Target) -> anyhow::Result<()> {
     let is_maintenance = |url: &String| Database::at(url).is_ok_and(|database| database.name == "postgres");
     let Some(url) = url_from_environment().filter(is_maintenance) else { return Ok(()) };
-    // An unreachable database passes for the shop's, although it may have an outbox.
+    // `databases` assumes the shop if it cannot connect, and `doctor` explains that failure better.
     if operations::connect(&url).await.is_err() {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use crate::problem::{Result, panel};
 /// The alerts `OrderTimeoutsAreSuspended`, `OrdersAreStuck` and `CallsAreNotAnswered` fire later than these.
 const STALL_S: i32 = 60;
 const STUCK_S: i32 = 240;
-/// An order times out after this long by default, so the shop is then losing sales.
+/// The default of `answer_timeout_ms`. A call that fails for longer costs the shop a sale.
 const FAILING_CALL_S: i32 = 60;
 
 /// No probe runs before order-service has started its first restore check.
