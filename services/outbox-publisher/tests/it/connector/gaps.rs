@@ -13,6 +13,24 @@ const CHANGE_OWNER: &str = "alter publication dbz_publication owner to pg_databa
 const PUBLISH_ONE_TABLE: &str =
     "drop publication dbz_publication; create publication dbz_publication for table outbox";
 
+/// Publishes until `publication` is older than all WAL that the slot has not read.
+///
+/// A new slot inherits the oldest `catalog_xmin` of the server's other slots. That value advances only when a publisher
+/// reads a later list of running transactions, which a checkpoint writes.
+async fn until_slot_passes(fixture: &Captured, publication: &str) {
+    let is_passed = format!(
+        "select count(*) from pg_replication_slots, pg_publication p
+          where pubname = '{publication}' and slot_name = current_database() and age(p.xmin) > age(catalog_xmin)"
+    );
+
+    until("the slot to pass the publication", async || {
+        fixture.execute("checkpoint").await;
+        fixture.published().await;
+        (fixture.database.number(&is_passed).await == 1).then_some(())
+    })
+    .await;
+}
+
 /// Waits until each of the `metrics` has `value`.
 async fn until_metrics(admin: &str, metrics: &[&str], value: u32) {
     let has_value = |page: &str, name| {
@@ -275,14 +293,8 @@ async fn new_publication_discards_no_unread_event_and_works_once_the_slot_has_pa
     assert!(refusal.contains("back to dbz_publication") && refusal.contains("--from-now"), "{refusal}");
 
     fixture.configure("");
-    let is_passed = "select count(*) from pg_replication_slots, pg_publication p
-                      where pubname = 'narrow' and age(p.xmin) > age(catalog_xmin)";
-    until("the slot to pass the new publication", async || {
-        fixture.execute("checkpoint").await;
-        assert_eq!(fixture.published().await, "a=1");
-        (fixture.database.number(is_passed).await == 1).then_some(())
-    })
-    .await;
+    until_slot_passes(&fixture, "narrow").await;
+    assert_eq!(fixture.published().await, "a=1");
 
     fixture.insert(2, &["a"]).await;
     fixture.configure("publication.name=narrow");
@@ -293,10 +305,7 @@ async fn new_publication_discards_no_unread_event_and_works_once_the_slot_has_pa
 async fn other_publication_that_omits_unread_events_stops_the_stream() {
     let fixture =
         Captured::new("create publication updates for table outbox with (publish = 'update')").await;
-    fixture.published().await;
-    let is_settled = "(select age(p.xmin) > age(catalog_xmin) from pg_replication_slots, pg_publication p
-                        where pubname = 'updates' and slot_name = current_database())";
-    fixture.until_true(is_settled).await;
+    until_slot_passes(&fixture, "updates").await;
     fixture.insert(1, &["a"]).await;
 
     fixture.configure("publication.name=updates");
