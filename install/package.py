@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Iterator
 from pathlib import Path
 
 FACADE = "brew-outbox"
@@ -51,15 +52,27 @@ def copy_workspace(crates: set[str], workspace: Path) -> None:
     shutil.copy("Cargo.lock", workspace)
 
 
+def included_patterns(crate: str, source: Path) -> Iterator[str]:
+    """Yields a glob pattern for each file that `source` compiles in."""
+    code = source.read_text()
+    for name in re.findall(r'\bmigration!\(\s*"\w+",\s*"(\w+)"', code):
+        yield f"crates/{crate}/migrations/{name}.*.sql"
+
+    for argument in re.findall(r"include_(?:str|bytes)!\(([^)]*)", code):
+        # This is the definition of `migration!`, whose files belong to its callers.
+        if "CARGO_MANIFEST_DIR" in argument:
+            continue
+        # A macro variable in `concat!` stands for every matching file in the checkout.
+        pattern = "".join(text or "*" for text in re.findall(r'"([^"]+)"|\$\w+', argument))
+        yield os.path.normpath(source.parent / pattern)
+
+
 def check_includes(crate: str, archive: Path) -> None:
     """Exits if a source file in the archive includes a file that is not in the archive."""
     with tarfile.open(archive) as tar:
         packed = {Path("crates", crate, *Path(name).parts[1:]) for name in tar.getnames()}
     for source in (file for file in packed if file.suffix == ".rs"):
-        for argument in re.findall(r"include_(?:str|bytes)!\(([^)]*)", source.read_text()):
-            # A macro variable in `concat!` stands for every matching file in the checkout.
-            pattern = "".join(text or "*" for text in re.findall(r'"([^"]+)"|\$\w+', argument))
-            pattern = os.path.normpath(source.parent / pattern)
+        for pattern in included_patterns(crate, source):
             for file in glob.glob(pattern) or [pattern]:
                 if Path(file) not in packed:
                     sys.exit(f"{archive.name} lacks {file}, which {source} includes")
