@@ -15,6 +15,12 @@ x-health: &health
   timeout: 5s
   start_period: 60s
 
+# Every start waits for a check of each server. Podman up to 5.7 has no setting for more frequent checks at the start.
+x-server-health: &server-health
+  <<: *health
+  interval: 1s
+  retries: 30
+
 x-brew: &brew
   # brew/* on Docker Hub does not belong to this project. With your own BREW_REGISTRY, set BREW_PULL_POLICY=missing.
   pull_policy: ${BREW_PULL_POLICY:-never}
@@ -85,7 +91,7 @@ services:
     ports: ["127.0.0.1:${BREW_POSTGRES_PORT:-25432}:5432"]
     volumes: ["postgres:/var/lib/postgresql/data"]
     # The check uses TCP, because the server listens only on its Unix socket while it initialises the database.
-    healthcheck: { <<: *health, test: [CMD, pg_isready, --host=127.0.0.1, --username=brew, --dbname=app] }
+    healthcheck: { <<: *server-health, test: [CMD, pg_isready, --host=127.0.0.1, --username=brew, --dbname=app] }
 
   kafka:
     image: apache/kafka:4.1.0
@@ -112,7 +118,7 @@ services:
     volumes: ["kafka:/var/lib/kafka/data"]
     # The image declares these unused volumes, which a recreated container would leave behind.
     tmpfs: [/etc/kafka/secrets, /mnt/shared/config]
-    healthcheck: { <<: *health, test: [CMD, bash, -c, "exec 3<>/dev/tcp/127.0.0.1/9092"] }
+    healthcheck: { <<: *server-health, test: [CMD, bash, -c, "exec 3<>/dev/tcp/127.0.0.1/9092"] }
 
 volumes:
   postgres:
