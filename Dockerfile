@@ -18,7 +18,7 @@ ARG BINARIES=build
 # This image has glibc, OpenSSL, CA certificates and time zones, but no shell or package manager.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13:nonroot
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 # librdkafka needs cmake. The Debian release determines the package versions.
 # hadolint ignore=DL3008
 RUN apt-get update \

@@ -41,7 +41,7 @@ jobs:
       # The archive runs only where glibc is at least as new as on the machine that built it.
       - name: Build the archive on Debian 12
         run: >-
-          docker run --rm --volume "$PWD:/brew" --workdir /brew rust:1.95-bookworm sh -c
+          docker run --rm --volume "$PWD:/brew" --workdir /brew rust:1.100-bookworm sh -c
           'apt-get update && apt-get install --yes cmake && git config --global safe.directory /brew && make dist'
       - &login
         name: Log in to the registry

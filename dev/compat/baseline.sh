@@ -21,6 +21,8 @@ export_baseline() {
     mkdir -p "$partial"
     # With the commit's file times, Cargo would reuse what a later tree had built before its version was raised.
     git archive "$BASELINE" | tar -xm -C "$partial"
+    # Only the current compiler is sure to be installed, and cargo-semver-checks needs one format of rustdoc's output.
+    cp rust-toolchain.toml "$partial"
     # Cargo identifies a workspace crate by its name, version and relative path. With the same version, the baseline's
     # crates would share fingerprints and artifacts with the current ones.
     if grep -qxF "$(grep -m1 '^version = ' Cargo.toml)" "$partial/Cargo.toml"; then
@@ -32,7 +34,7 @@ export_baseline() {
 
 # Usage: cargo_in SOURCE OUTPUT ARGUMENT...
 # Binaries and documentation go to OUTPUT. Intermediate artifacts stay in the main target directory, so both trees
-# reuse its dependency builds and neither overwrites its binaries.
+# reuse the dependencies that they share, and neither overwrites its binaries.
 cargo_in() (
     cd "$1" || exit
     CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$TARGET} CARGO_TARGET_DIR=$2 "$CARGO" "${@:3}"

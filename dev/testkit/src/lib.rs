@@ -31,7 +31,7 @@ pub use compat::*;
 pub use handler::{Behaviour, Handler, PostedEvent};
 pub use history::{History, history};
 pub use issuer::Issuer;
-pub use local::ended;
+pub use local::{built_program, ended};
 pub use not_run::{can_measure_memory, not_run};
 pub use postgres::{
     CREATE_SLOT, TestDatabase, database, database_encoded, database_without_template, named_outbox,

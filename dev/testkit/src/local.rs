@@ -14,11 +14,7 @@ pub(crate) async fn up(profile: &str, fast: bool, variables: &[(&str, &str)]) ->
 
 /// Starts the servers as [`up`] does. If the command fails, returns its stderr instead of panicking.
 pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Result<Json, String> {
-    // Find the `brew` binary relative to this test binary, which is in `<target folder>/<cargo profile>/deps`.
-    let test = std::env::current_exe().unwrap();
-    let binaries =
-        test.parent().and_then(std::path::Path::parent).expect("a test binary in a cargo target folder");
-    let mut command = Command::new(binaries.join("brew"));
+    let mut command = Command::new(built_program("brew"));
     command.args(["local", "up", "--profile", profile]).args(fast.then_some("--fast"));
     command.current_dir(root()).env_remove("DATABASE_URL").env_remove("KAFKA_BROKERS");
     command.envs(variables.iter().copied());
@@ -27,6 +23,14 @@ pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]
         return Err(String::from_utf8_lossy(&output.stderr).into_owned());
     }
     Ok(serde_json::from_slice(&std::fs::read(folder(profile).join("state.json")).unwrap()).unwrap())
+}
+
+/// Returns the path of another package's program, for which Cargo sets no `CARGO_BIN_EXE_` variable.
+/// The programs are in a folder above the test binary. Its depth is no stable part of Cargo's layout.
+pub fn built_program(name: &str) -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let mut candidates = test.ancestors().map(|folder| folder.join(name));
+    candidates.find(|path| path.is_file()).unwrap_or_else(|| panic!("{name} is not built; run `make build`"))
 }
 
 /// Returns the pid of a server, given its entry in the `state.json` that `brewctl local up` wrote.

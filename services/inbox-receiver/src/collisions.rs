@@ -86,7 +86,7 @@ async fn compare(settings: &Settings) -> anyhow::Result<Ids> {
 pub(crate) async fn log(settings: &Settings) -> Infallible {
     // Brew's own event ids are UUIDs.
     if settings.id_header == header::EVENT_ID {
-        return pending().await;
+        pending::<Infallible>().await;
     }
 
     let mut pause = FIRST_PAUSE;

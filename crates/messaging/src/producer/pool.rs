@@ -61,7 +61,7 @@ struct Permit(&'static AtomicUsize);
 
 impl Permit {
     fn try_acquire(total: &'static AtomicUsize, limit: usize) -> Option<Self> {
-        total.fetch_update(Relaxed, Relaxed, |count| (count < limit).then_some(count + 1)).ok()?;
+        total.try_update(Relaxed, Relaxed, |count| (count < limit).then_some(count + 1)).ok()?;
         Some(Self(total))
     }
 }

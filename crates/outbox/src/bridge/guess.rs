@@ -33,8 +33,9 @@ impl Guess {
     }
 
     fn change(&mut self, flag: &str, new_value: impl Fn(&str) -> String) {
-        for pair in self.arguments.chunks_exact_mut(2).filter(|pair| pair[0] == flag) {
-            pair[1] = new_value(&pair[1]);
+        let (pairs, _) = self.arguments.as_chunks_mut();
+        for [_, value] in pairs.iter_mut().filter(|[name, _]| name == flag) {
+            *value = new_value(value);
         }
     }
 }

@@ -263,7 +263,7 @@ async fn connection_pool_sets_lock_timeout_on_direct_connections_but_not_through
 async fn doctor_gives_a_working_recipe_for_a_pooled_url_with_a_schema() {
     let database = testkit::database(Vec::new()).await;
     let pooler = Pooler::start(&database).await;
-    let publisher = std::env::current_exe().unwrap().parent().unwrap().with_file_name("outbox-publisher");
+    let publisher = testkit::built_program("outbox-publisher");
     let kafka = testkit::kafka();
     let run = async |command, url: &str| {
         let settings = [("DATABASE_URL", url), ("KAFKA_BROKERS", &kafka.brokers)];
