@@ -18,10 +18,8 @@ func main() {
 	concurrency, _ := strconv.Atoi(os.Args[3])
 	client := http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: concurrency}}
 	var workers sync.WaitGroup
-	for worker := 0; worker < concurrency; worker++ {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+	for range concurrency {
+		workers.Go(func() {
 			for sent := 0; sent < requests/concurrency; sent++ {
 				request, _ := http.NewRequest("POST", os.Args[1], strings.NewReader(`{"id": "1", "customer": "c1"}`))
 				request.Header.Set("ce-id", fmt.Sprintf("%08x-0000-4000-8000-%012x", rand.Uint32(), rand.Int63n(1<<48)))
@@ -32,7 +30,7 @@ func main() {
 				}
 				response.Body.Close()
 			}
-		}()
+		})
 	}
 	workers.Wait()
 }
