@@ -485,7 +485,7 @@ lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/* dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh
 	@$(VENV)/ruff check --no-cache $(DEV_PYTHON) $(DEPLOY_CHECKS) crates/brew-console
-	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
+	@npx --yes --package typescript@7.1 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy $(DEV_PYTHON)
 	@MYPYPATH=dev $(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(VENV)/ruff check --no-cache dev/compat install && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat install

@@ -23,7 +23,7 @@ HANDLERS = PROGRAMS.parent / "handlers"
 COMMANDS = {
     "python": f"{sys.executable} {HANDLERS}/handle.py",
     "go": f"{HANDLERS}/go/handle",
-    "typescript": f"/usr/bin/env -C {HANDLERS}/node node --import tsx handle.ts",
+    "typescript": f"/usr/bin/env -C {HANDLERS}/node node handle.ts",
     "java": f"/usr/bin/env java -cp {HANDLERS}/java/lib/* {HANDLERS}/java/Handle.java",
     "python-batch": f"{sys.executable} {HANDLERS}/handle_batch.py",
     "go-batch": f"{HANDLERS}/go/handle-batch",

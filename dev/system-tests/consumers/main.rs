@@ -154,7 +154,7 @@ async fn the_python_consumer_passes_the_selftest() {
 
 #[tokio::test]
 async fn the_typescript_consumer_passes_the_selftest_with_gzip() {
-    assert_passes("node", &["node", "--import", "tsx", "consume.ts"], "gzip").await;
+    assert_passes("node", &["node", "consume.ts"], "gzip").await;
 }
 
 #[tokio::test]
@@ -173,7 +173,7 @@ async fn the_go_consumer_passes_the_selftest() {
 async fn each_consumer_retries_a_child_until_its_parent_arrives() {
     tokio::join!(
         async { assert_child_waits_for_its_parent(".", &[&variable("PYTHON"), "consume.py"], "lz4").await },
-        assert_child_waits_for_its_parent("node", &["node", "--import", "tsx", "consume.ts"], "gzip"),
+        assert_child_waits_for_its_parent("node", &["node", "consume.ts"], "gzip"),
         assert_child_waits_for_its_parent("java", &["java", "-cp", "lib/*", "Consume.java"], "lz4"),
         assert_child_waits_for_its_parent("go", &["sh", "-c", "exec ./consume"], "lz4"),
     );
