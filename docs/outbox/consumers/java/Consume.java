@@ -1,7 +1,6 @@
 // Applies each event of KAFKA_TOPIC once. See ../../consumers.md.
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.*;
 import java.io.IOException;
 import java.net.URI;
 import java.nio.ByteBuffer;
@@ -11,15 +10,17 @@ import java.util.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.serialization.*;
+import tools.jackson.core.JacksonException;
+import tools.jackson.databind.ObjectMapper;
 
 public class Consume {
     static final String BROKERS = System.getenv("KAFKA_BROKERS"), TOPIC = System.getenv("KAFKA_TOPIC"), NAME = System.getenv("CONSUMER_NAME");
-    static final ObjectMapper JSON = new ObjectMapper().enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS);
+    static final ObjectMapper JSON = new ObjectMapper();
     static final Duration RETRY_FOR = Duration.ofMinutes(5);
     static final Map<String, Instant> FAILING_SINCE = new HashMap<>();
 
     // An exception ends the process. After a restart, Kafka delivers the record again.
-    public static void main(String[] args) throws Exception {
+    void main() throws Exception {
         Map<String, Object> settings = Map.of("bootstrap.servers", BROKERS, "group.id", NAME,
                 "isolation.level", "read_committed", "auto.offset.reset", "earliest", "enable.auto.commit", false,
                 "session.timeout.ms", 6000, "heartbeat.interval.ms", 2000);
@@ -38,7 +39,7 @@ public class Consume {
                         var header = record.headers().lastHeader("event-id");
                         String eventId = text(header == null ? null : header.value());
                         if (eventId.isEmpty() || eventId.contains("\0")) throw new IOException("no valid event-id header");
-                        String ratingId = JSON.readTree(text(record.value())).path("id").textValue();
+                        String ratingId = JSON.readTree(text(record.value())).path("id").stringValue(null);
                         // Postgres cannot store NUL.
                         if (ratingId == null || ratingId.contains("\0")) throw new IOException("no valid id in the payload");
                         accept.setString(1, NAME);
@@ -48,7 +49,7 @@ public class Consume {
                             if (isNew.next() && isNew.getBoolean(1)) insert.executeUpdate();
                         }
                         database.commit();
-                    } catch (IOException unreadable) {
+                    } catch (IOException | JacksonException unreadable) {
                         producer.send(deadLetter(record, unreadable.toString())).get();
                     } catch (SQLException error) {
                         // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
@@ -71,7 +72,7 @@ public class Consume {
     }
 
     static boolean mayRetry(String position) {
-        return FAILING_SINCE.computeIfAbsent(position, unused -> Instant.now()).plus(RETRY_FOR).isAfter(Instant.now());
+        return FAILING_SINCE.computeIfAbsent(position, _ -> Instant.now()).plus(RETRY_FOR).isAfter(Instant.now());
     }
 
     static String text(byte[] bytes) throws IOException {

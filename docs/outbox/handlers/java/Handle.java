@@ -1,18 +1,18 @@
 // A handler for inbox-receiver. See ../../receiver.md.
-import com.fasterxml.jackson.databind.ObjectMapper;
 import io.javalin.Javalin;
-import java.io.IOException;
 import java.net.URI;
 import java.security.MessageDigest;
 import java.sql.*;
+import tools.jackson.core.JacksonException;
+import tools.jackson.databind.ObjectMapper;
 
 public class Handle {
     static final ObjectMapper JSON = new ObjectMapper();
     // A blocked event must free its connection before the receiver's timeout. Local settings also work behind PgBouncer.
     static final String TIMEOUTS = "set local lock_timeout = '5s'; set local statement_timeout = '10s'";
 
-    public static void main(String[] args) {
-        Javalin.create().post("/events", request -> {
+    void main() {
+        Javalin.create(config -> config.routes.post("/events", request -> {
             if (!hasToken(request.header("authorization"))) {
                 request.status(401).result("wrong token");
                 return;
@@ -27,10 +27,10 @@ public class Handle {
                 timeouts.execute(TIMEOUTS);
                 accept.setString(1, System.getenv("CONSUMER_NAME"));
                 accept.setString(2, request.header("ce-id"));
-                insert.setString(1, JSON.readTree(body).required("id").asText());
+                insert.setString(1, JSON.readTree(body).required("id").asString());
                 if (accept.executeQuery().next()) insert.executeUpdate();
                 database.commit();
-            } catch (IOException | IllegalArgumentException unreadable) {
+            } catch (JacksonException _) {
                 request.status(422).result("the payload has no id");
             } catch (SQLException error) {
                 // A retry cannot fix invalid data (SQLSTATE class 22), or a NOT NULL (23502) or CHECK (23514) violation.
@@ -38,7 +38,7 @@ public class Handle {
                 boolean isBadEvent = String.valueOf(error.getSQLState()).matches("22...|23502|23514");
                 request.status(isBadEvent ? 422 : 500).result(error.getMessage());
             }
-        }).start("127.0.0.1", Integer.parseInt(System.getenv("PORT")));
+        })).start("127.0.0.1", Integer.parseInt(System.getenv("PORT")));
     }
 
     static boolean hasToken(String authorization) {
