@@ -328,14 +328,11 @@ test-receiver test-timers test-dev test-watch: test-%: $(VENV)/ready
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast $(JAEGER) -- \
 	    $(PARALLEL) $(PYTEST) dev/system-tests/$* --logs=$(TARGET)/$*-logs --cases='$(CASES)'
 
-OLDEST_PYTHON := $(abspath $(TARGET))/python-3.9/bin
-$(OLDEST_PYTHON)/python3:
-	@micromamba create --quiet --yes --prefix $(dir $(@D)) --channel conda-forge python=3.9
 # The `slow_` cases build Brew from source, and those with `kubernetes` need a cluster: CASES=slow_
 # They allow themselves an hour, so the last-resort timeout of pytest.ini must not end them earlier.
-test-manual: $(VENV)/ready $(OLDEST_PYTHON)/python3 ## Run the commands of the README, the tutorial and the Compose example from their Markdown
+test-manual: $(VENV)/ready ## Run the commands of the README, the tutorial and the Compose example from their Markdown
 	@$(BUILD_TESTED)
-	@BREW_BIN=$(TARGET)/debug OLDEST_PYTHON=$(OLDEST_PYTHON) $(PYTEST) -o faulthandler_timeout=3900 dev/system-tests/manual \
+	@BREW_BIN=$(TARGET)/debug $(PYTEST) -o faulthandler_timeout=3900 dev/system-tests/manual \
 	    --logs=$(TARGET)/manual-logs --cases='$(or $(CASES),^(?!slow_))'
 
 test-orms: $(VENV)/ready ## Test the Django, Alembic and TypeORM recipes from docs/outbox/orms.md

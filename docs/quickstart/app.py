@@ -1,7 +1,5 @@
 """Writes an event for each rating, and awards points when the event arrives. Needs Flask and psycopg 3."""
 
-from __future__ import annotations
-
 import hmac
 import os
 from typing import Any

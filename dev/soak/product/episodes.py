@@ -52,7 +52,7 @@ class Step:
     target: str
 
     @staticmethod
-    def parse(line: str, plan: Plan) -> "Step":
+    def parse(line: str, plan: Plan) -> Step:
         try:
             start, seconds, kind, target = line.split()
             step = Step(int(start), int(seconds), kind, target)

@@ -30,7 +30,7 @@ class Plan:
     episodes: list[list[str]] = field(default_factory=list)
 
     @staticmethod
-    def load(file: Path) -> "Plan":
+    def load(file: Path) -> Plan:
         try:
             plan = Plan(**tomllib.loads(file.read_text()))
         except (OSError, TypeError, ValueError) as error:

@@ -1,6 +1,5 @@
 """Runs the manual's commands from their Markdown, in a copy of the checkout."""
 
-import os
 import re
 import sys
 from pathlib import Path
@@ -54,9 +53,6 @@ def test_first_event(terminal: Terminal, servers: str) -> None:
     terminal.run("mkdir target && mv ../bin target/debug")
     if servers == "system":
         terminal.avoid_docker()
-    else:
-        terminal.run(f"export PATH={os.environ['OLDEST_PYTHON']}:$PATH")
-        assert terminal.run("python3 --version").startswith("Python 3.9.")
     first_event = steps(README, "Your first event")
     containers = "docker ps --quiet --filter name=brew-dev-"
     others = terminal.run(containers)

@@ -3,6 +3,7 @@
 import json
 import subprocess
 from base64 import b64decode
+from datetime import datetime
 from functools import partial
 from itertools import combinations, count
 from statistics import median_high
@@ -14,7 +15,7 @@ from zlib import crc32
 
 import pytest
 from batch_format import BATCH_TYPE, events_of
-from cloudevents.http import from_json
+from cloudevents.core.formats.json import JSONFormat
 from psycopg.errors import DeadlockDetected
 from psycopg_pool import ConnectionPool
 
@@ -164,11 +165,13 @@ def test_python_and_javascript_sdks_read_a_batch(app: Application) -> None:
     posted = deliver(app, 3)
 
     # The Python SDK has no batch reader.
-    events = [from_json(json.dumps(event)) for event in posted]
-    assert [event.data for event in events] == [{"stars": 5}, b"\xff\x01", None]
-    assert [event.get("tombstone") for event in events] == [None, None, True]
-    assert [events[0][name] for name in ("source", "subject")] == [app.name, "a"]
-    assert {name: events[0][name.removeprefix("ce_")] for name in attributes} == attributes
+    events = [JSONFormat().read(None, json.dumps(event)) for event in posted]
+    assert [event.get_data() for event in events] == [{"stars": 5}, b"\xff\x01", None]
+    assert [event.get_extension("tombstone") for event in events] == [None, None, True]
+    first = events[0]
+    assert [first.get_source(), first.get_subject()] == [app.name, "a"]
+    assert [first.get_type(), first.get_dataschema()] == [attributes["ce_type"], attributes["ce_dataschema"]]
+    assert first.get_time() == datetime.fromisoformat(attributes["ce_time"])
 
     read = """JSON.stringify(JSON.parse(process.argv[1])
                   .flatMap(message => require("cloudevents").HTTP.toEvent(message))

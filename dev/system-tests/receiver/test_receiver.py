@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from batch_format import events_of
-from cloudevents.http import from_http
+from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
 from harness.application import COMMANDS, HANDLERS, Application, Request, await_text
 from harness.credentials import Credentials
@@ -230,11 +230,11 @@ def test_requests_are_cloudevents_over_https_with_a_rotating_token(app: Applicat
 
     requests = app.requests[-3:]
     ids = app.sql("select array(select event_id::text from outbox order by id)")
-    events = [from_http(request.headers, request.body) for request in requests]
-    assert [event["id"] for event in events] == ids
-    assert [event.data for event in events] == [{"type": "rated"}, b"\xff\x01", None]
-    assert [events[0][name] for name in ("source", "type", "subject")] == [app.name, "rated", "a"]
-    assert events[2]["tombstone"] == "true"
+    events = [from_http_event(HTTPMessage(request.headers, request.body)) for request in requests]
+    assert [event.get_id() for event in events] == ids
+    assert [event.get_data() for event in events] == [{"type": "rated"}, b"\xff\x01", None]
+    assert [events[0].get_attributes()[name] for name in ("source", "type", "subject")] == [app.name, "rated", "a"]
+    assert events[2].get_extension("tombstone") == "true"
     assert requests[0].headers["kafka-header-authorization"] == "a%0D%0Ab:%20%C3%A9"
     read = """JSON.parse(process.argv[1]).map(message => require("cloudevents").HTTP.toEvent(message))
                   .map(event => event.validate() && event.id).join()"""

@@ -1,11 +1,9 @@
 """Applies each event of KAFKA_TOPIC once. Needs confluent-kafka and psycopg 3. See ../consumers.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import psycopg
 from confluent_kafka import (
@@ -62,7 +60,7 @@ def dead_letter(record: Message, headers: Headers, reason: str) -> None:
     producer.produce(f"{TOPIC}.{NAME}.dlq", key=record.key(), value=record.value(), headers=[
         *headers,
         ("dead-letter-reason", reason),
-        ("dead-letter-at", datetime.now(timezone.utc).isoformat()),
+        ("dead-letter-at", datetime.now(UTC).isoformat()),
         ("dead-letter-origin", f"{TOPIC}/{record.partition()}/{record.offset()}"),
         ("dead-letter-consumer", NAME),
     ], on_delivery=lambda error, _: results.append(error))

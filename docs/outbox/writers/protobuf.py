@@ -4,8 +4,6 @@ Usage: DATABASE_URL=... KAFKA_BROKERS=... python3 protobuf.py EMPTY_TOPIC
 A publisher must be running, and binary payloads must be enabled.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 
