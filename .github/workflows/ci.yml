@@ -15,6 +15,8 @@ concurrency:
 
 env:
   CARGO_INCREMENTAL: 0
+  # Maven would prefer the runner's older Java to the one from .ci/install.
+  JAVA_HOME: ""
 
 jobs:
   test:

@@ -11,6 +11,8 @@ permissions:
 
 env:
   CARGO_INCREMENTAL: 0
+  # Maven would prefer the runner's older Java to the one from .ci/install.
+  JAVA_HOME: ""
 
 jobs:
   test:
