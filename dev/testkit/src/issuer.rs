@@ -15,7 +15,8 @@ impl Issuer {
     /// Creates an issuer. Writes its public key to `jwks.json`, and a self-signed TLS certificate for 127.0.0.1 to
     /// `cert.pem` and `key.pem`.
     pub fn new(key_id: &str) -> Self {
-        let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let key = EncodingKey::from_ec_der(&pair.serialize_der());
         let mut public = Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap();
         public.common.key_id = Some(key_id.to_owned());
         let issuer = Self { folder: TempDir::new().unwrap(), key_id: key_id.to_owned(), key };
