@@ -179,7 +179,7 @@ def test_python_and_javascript_sdks_read_a_batch(app: Application) -> None:
     messages = [{"headers": request.headers, "body": request.body.decode()} for request in app.requests]
     printed = subprocess.check_output(["node", "-p", read, json.dumps(messages)], cwd=HANDLERS / "node")
     data = dict(json.loads(printed))
-    assert [data[event["id"]] for event in events] == [{"stars": 5}, [255, 1], None]
+    assert [data[event.get_id()] for event in events] == [{"stars": 5}, [255, 1], None]
 
 
 @pytest.mark.parametrize("status", [422, 500])
