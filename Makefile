@@ -495,10 +495,13 @@ lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 lint-workflows: ## Check the GitHub workflows (needs actionlint)
 	@actionlint
 
+# The Compose schema describes a file after interpolation, so it rejects a variable in pull_policy.
 manifests: $(VENV)/ready ## Validate the Dockerfile, docker-compose.yml, every Kubernetes overlay and the Helm chart
 	@$(VENV)/hadolint Dockerfile docs/quickstart/Dockerfile
 	@$(VENV)/yamllint -c k8s/yamllint.yaml docker-compose.yml k8s deploy
-	@$(VENV)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml docs/quickstart/compose.yaml
+	@for file in docker-compose.yml docs/quickstart/compose.yaml; do echo "Checking $$file"; \
+		sed -E '/pull_policy:/s/"?\$$\{[A-Z_]+:-([a-z]+)\}"?/\1/' $$file | \
+		$(VENV)/check-jsonschema --default-filetype yaml --builtin-schema vendor.compose-spec - || exit; done
 	@$(VENV)/python deploy/check_compose.py && $(VENV)/python k8s/check.py
 
 ##@ Release (dev/releasing.md)
