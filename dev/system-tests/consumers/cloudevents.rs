@@ -7,14 +7,14 @@ use crate::variable;
 
 const READ: &str = r#"
 import json, sys
-from cloudevents.kafka import KafkaMessage, from_binary
+from cloudevents.core.bindings.kafka import KafkaMessage, from_binary_event
 from confluent_kafka import Consumer
 
 consumer = Consumer({"bootstrap.servers": sys.argv[1], "group.id": sys.argv[2], "auto.offset.reset": "earliest"})
 consumer.subscribe([sys.argv[2]])
 record = consumer.poll(60)
-event = from_binary(KafkaMessage(dict(record.headers()), record.key(), record.value()))
-print(json.dumps({**event.get_attributes(), "data": event.data}, default=bytes.decode))
+event = from_binary_event(KafkaMessage(dict(record.headers()), record.key(), record.value()))
+print(json.dumps({**event.get_attributes(), "data": event.get_data()}, default=str))
 "#;
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn the_cloudevents_sdk_for_python_parses_a_record() {
     let event: Value = serde_json::from_slice(&read.stdout).unwrap_or_else(|_| panic!("{read:?}"));
     let expected = json!({
         "specversion": "1.0", "id": "00000000-0000-4000-8000-000000000001", "source": "ratings", "type": "coffee.rated",
-        "subject": "order-42", "time": "2030-01-02T03:04:05.5Z", "data": {"type": "coffee.rated"},
+        "subject": "order-42", "time": "2030-01-02 03:04:05.500000+00:00", "data": {"type": "coffee.rated"},
     });
     for (name, value) in expected.as_object().unwrap() {
         assert_eq!(&event[name], value, "{event}");
