@@ -28,19 +28,21 @@ class Authority:
 
     def __init__(self, hosts: Sequence[str] = ()) -> None:
         self.key_id = secrets.token_hex(4)
-        ca_key, server_key, self._token_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(3))
+        ca_key, server_key, token_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(3))
         name = f"CN=Brew test CA {self.key_id}"
         self.ca = _certificate(name, ca_key, name, ca_key, x509.BasicConstraints(ca=True, path_length=0))
         addresses = x509.SubjectAlternativeName([x509.IPAddress(ip_address(HOST)), *map(x509.DNSName, hosts)])
         self.certificate = _certificate(f"CN={HOST}", server_key, name, ca_key, addresses)
         self.key = server_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
-        self.jwk = ECAlgorithm.to_jwk(self._token_key.public_key(), as_dict=True)
+
+        self._token_key = jwt.Key.load(token_key, "ES256")
+        self.jwk = ECAlgorithm.to_jwk(token_key.public_key(), as_dict=True)
         self.jwk.update(kid=self.key_id, alg="ES256", use="sig")
 
     def token(self, subject: str, lifetime: timedelta = LIFETIME, **claims: object) -> str:
         now = datetime.now(UTC)
         claims |= {"iss": ISSUER, "aud": AUDIENCE, "iat": now, "exp": now + lifetime, "sub": subject}
-        return jwt.encode(claims, self._token_key, "ES256", headers={"kid": self.key_id})
+        return jwt.encode(claims, self._token_key, headers={"kid": self.key_id})
 
 
 class Credentials:
