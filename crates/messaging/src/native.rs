@@ -181,6 +181,12 @@ pub(crate) fn fetched_log_start(
     (start >= 0).then_some(start)
 }
 
+/// Makes the partition known to librdkafka, which silently skips the pause of an unknown one.
+pub(crate) fn register_partition(client: &Client<impl ClientContext>, topic: &str, partition: i32) {
+    // `rd_kafka_get_watermark_offsets` creates the partition's handle if there is none.
+    fetched_log_start(client, topic, partition);
+}
+
 /// The broker that acknowledged `message`, if librdkafka knows it.
 pub(crate) fn broker_of(message: &BorrowedMessage<'_>) -> Option<i32> {
     // SAFETY: The pointer is valid while `message` lives.

@@ -20,7 +20,7 @@ use rdkafka::{
 use telemetry::{catalogue, metrics};
 
 use super::tracking::ExpectedOffsets;
-use crate::client_log;
+use crate::{client_log, native};
 
 static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
 
@@ -112,12 +112,16 @@ impl MemberContext {
 
     /// Keeps librdkafka from looking up the offset of a manual member's new partition. It repeats a lookup that a seek
     /// has outdated, and then returns to the log's start (`rd_kafka_toppar_handle_Offset`).
+    ///
+    /// The pause must precede the assignment. Once retention has deleted offset 0, a single fetch starts such a lookup.
     fn await_seek(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         if let Rebalance::Assign(partitions) = rebalance
             && self.is_manual.load(Ordering::Relaxed)
         {
-            let placed =
-                partitions.elements().iter_mut().try_for_each(|one| one.set_offset(Offset::Offset(0)));
+            let placed = partitions.elements().iter_mut().try_for_each(|one| {
+                native::register_partition(consumer.client(), one.topic(), one.partition());
+                one.set_offset(Offset::Offset(0))
+            });
             if let Err(error) = placed.and_then(|()| consumer.pause(&(*partitions).clone())) {
                 tracing::warn!(%error, "failed to pause new partitions");
             }
@@ -200,11 +204,6 @@ impl ConsumerContext for MemberContext {
         }
         self.await_seek(consumer, rebalance);
     }
-
-    /// librdkafka can pause only the partitions that it already knows.
-    fn post_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        self.await_seek(consumer, rebalance);
-    }
 }
 
 /// The assigned partitions that librdkafka has not started to fetch, or has stopped fetching.
@@ -237,7 +236,15 @@ fn lag_by_topic(statistics: &Statistics) -> BTreeMap<&str, i64> {
 
 #[cfg(test)]
 mod tests {
+    use rdkafka::{
+        ClientConfig, Message as _, TopicPartitionList,
+        mocking::MockCluster,
+        producer::{BaseProducer, BaseRecord, Producer as _},
+    };
+
     use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn partition(fetch_state: &str, stored: i64, committed: i64) -> rdkafka::statistics::Partition {
         rdkafka::statistics::Partition {
@@ -266,6 +273,41 @@ mod tests {
         assert_eq!(context.take_stalled(), Partitions::new());
         context.stats(statistics(states()));
         assert_eq!(context.take_stalled(), [0, 1].map(|index| ("orders".to_owned(), index)).into());
+    }
+
+    #[test]
+    fn first_partition_of_a_manual_member_is_paused_before_it_is_assigned() {
+        let cluster = MockCluster::new(1).unwrap();
+        cluster.create_topic("orders", 2, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", cluster.bootstrap_servers());
+        let producer: BaseProducer = config.create().unwrap();
+        let produce = |partition| {
+            producer.send(BaseRecord::<(), str>::to("orders").partition(partition).payload("latte")).unwrap();
+            producer.flush(TIMEOUT).unwrap();
+        };
+        produce(0);
+
+        let context = MemberContext::new("manual");
+        context.is_manual.store(true, Ordering::Relaxed);
+        let consumer: BaseConsumer<_> =
+            config.set("group.id", "manual").create_with_context(context).unwrap();
+        let next_partition = || consumer.poll(TIMEOUT).unwrap().unwrap().partition();
+        let mut new = TopicPartitionList::new();
+        new.add_partition("orders", 0);
+        consumer.context().pre_rebalance(&consumer, &Rebalance::Assign(&new));
+
+        // The second record of partition 1 needs a later fetch, so no record of partition 0 can still be on its way.
+        let mut assignment = new.clone();
+        assignment.add_partition_offset("orders", 1, Offset::Offset(0)).unwrap();
+        consumer.assign(&assignment).unwrap();
+        for _ in 0..2 {
+            produce(1);
+            assert_eq!(next_partition(), 1);
+        }
+
+        consumer.resume(&new).unwrap();
+        assert_eq!(next_partition(), 0);
     }
 
     #[test]
