@@ -181,9 +181,9 @@ pub(crate) fn fetched_log_start(
     (start >= 0).then_some(start)
 }
 
-/// Makes the partition known to librdkafka, which silently skips the pause of an unknown one.
+/// Creates librdkafka's handles for the partition and its topic. Without the topic's handle, it silently skips a pause.
 pub(crate) fn register_partition(client: &Client<impl ClientContext>, topic: &str, partition: i32) {
-    // `rd_kafka_get_watermark_offsets` creates the partition's handle if there is none.
+    // `rd_kafka_get_watermark_offsets` creates them if they are missing.
     fetched_log_start(client, topic, partition);
 }
 

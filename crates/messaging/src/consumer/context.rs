@@ -113,7 +113,8 @@ impl MemberContext {
     /// Keeps librdkafka from looking up the offset of a manual member's new partition. It repeats a lookup that a seek
     /// has outdated, and then returns to the log's start (`rd_kafka_toppar_handle_Offset`).
     ///
-    /// The pause must precede the assignment. Once retention has deleted offset 0, a single fetch starts such a lookup.
+    /// Each partition gets the placeholder offset 0, and is paused before it is assigned. If retention has deleted that
+    /// offset, a single fetch of it would start such a lookup.
     fn await_seek(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         if let Rebalance::Assign(partitions) = rebalance
             && self.is_manual.load(Ordering::Relaxed)
@@ -297,7 +298,7 @@ mod tests {
         new.add_partition("orders", 0);
         consumer.context().pre_rebalance(&consumer, &Rebalance::Assign(&new));
 
-        // The second record of partition 1 needs a later fetch, so no record of partition 0 can still be on its way.
+        // The second record of partition 1 needs a later fetch, so a fetched record of partition 0 would come first.
         let mut assignment = new.clone();
         assignment.add_partition_offset("orders", 1, Offset::Offset(0)).unwrap();
         consumer.assign(&assignment).unwrap();
