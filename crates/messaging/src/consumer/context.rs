@@ -197,8 +197,10 @@ impl ConsumerContext for MemberContext {
             Rebalance::Error(_) => {}
         }
         // Resume the partitions before they are revoked. librdkafka remembers a pause even after a revocation. If a
-        // paused partition were later assigned to this member again, it would not be fetched.
+        // paused partition were later assigned to this member again, it would not be fetched. A manual member resumes
+        // each new partition itself, and a revoked one may still have the placeholder offset.
         if let Rebalance::Revoke(partitions) = rebalance
+            && !self.is_manual.load(Ordering::Relaxed)
             && let Err(error) = consumer.resume(partitions)
         {
             tracing::warn!(%error, "failed to resume revoked partitions");
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn first_partition_of_a_manual_member_is_paused_before_it_is_assigned() {
+    fn new_partition_of_a_manual_member_stays_paused_until_its_caller_resumes_it() {
         let cluster = MockCluster::new(1).unwrap();
         cluster.create_topic("orders", 2, 1).unwrap();
         let mut config = ClientConfig::new();
@@ -302,6 +304,7 @@ mod tests {
         let mut assignment = new.clone();
         assignment.add_partition_offset("orders", 1, Offset::Offset(0)).unwrap();
         consumer.assign(&assignment).unwrap();
+        consumer.context().pre_rebalance(&consumer, &Rebalance::Revoke(&new));
         for _ in 0..2 {
             produce(1);
             assert_eq!(next_partition(), 1);
