@@ -10,7 +10,10 @@ use messaging::{
     KafkaOptions,
     admin::{self, TopicSpec},
 };
-use nix::sys::signal::Signal;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use operations::database_url;
 use serde::Serialize;
 use tokio_postgres::Client;
@@ -130,6 +133,8 @@ impl Environment {
     pub(crate) async fn clean_up(self) -> anyhow::Result<()> {
         if self.state.postgres_pid().is_none() {
             self.drop_databases().await?;
+        } else if let Err(error) = self.resume_walsenders().await {
+            note(format_args!("failed to resume the walsenders: {error:#}"));
         }
         if self.state.kafka_pid().is_none() {
             let mut topics: Vec<String> =
@@ -139,6 +144,15 @@ impl Environment {
             admin::delete(&self.kafka()?, &topics, TIMEOUT).await?;
         }
         local::discard(&self.profile).await
+    }
+
+    /// An interrupted drain leaves its walsender suspended, and that process would outlive Postgres.
+    async fn resume_walsenders(&self) -> anyhow::Result<()> {
+        let admin = operations::connect(self.state.postgres_url()?).await?;
+        for row in admin.query("select pid from pg_stat_replication", &[]).await? {
+            let _may_have_ended = kill(Pid::from_raw(row.try_get(0)?), Signal::SIGCONT);
+        }
+        Ok(())
     }
 
     /// Prints the `name` of the next benchmark, and drops the databases of the earlier benchmarks. If those databases
