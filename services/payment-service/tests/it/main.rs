@@ -20,11 +20,12 @@ use uuid::Uuid;
 const LEASE: Duration = Duration::from_secs(60);
 const TOPIC: &str = "payments";
 const CONSUMER: &str = "payment-service";
-/// Keeps the service's own worker from leasing a call.
+/// Keeps the service's own worker from leasing a call. A row trigger would let it lock the call first, and the test's
+/// lease would skip the locked row.
 const NO_LEASES: &str = "
-    create function skip() returns trigger language plpgsql as 'begin return null; end';
-    create trigger skip before update on gateway_calls for each row
-      when (current_setting('application_name') = 'service') execute function skip()";
+    create function refuse() returns trigger language plpgsql as 'begin raise lock_not_available; end';
+    create trigger refuse before update on gateway_calls for each statement
+      when (current_setting('application_name') = 'service') execute function refuse()";
 
 struct Fixture {
     database: TestDatabase,
