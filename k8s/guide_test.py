@@ -83,7 +83,10 @@ def follow(terminal: Terminal, *headings: str) -> None:
 def install(terminal: Terminal, options: str = "") -> None:
     """Also waits for the replaced pods, which could still deliver an event with the old settings."""
     terminal.run(f"{INSTALL.strip()} {options}")
-    wait_for("the old pods to end", lambda: "Terminating" not in terminal.run("kubectl get pods"))
+
+    # kubectl shows a deleted pod as Completed, not as Terminating, once its containers have exited.
+    deletions = "kubectl get pods -o jsonpath={..deletionTimestamp}"
+    wait_for("the old pods to end", lambda: not terminal.run(deletions).strip())
 
 
 def expect_cause(output: str, cause: str) -> None:
