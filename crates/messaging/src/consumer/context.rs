@@ -1,5 +1,5 @@
 //! The librdkafka callbacks of a consumer group member. They report the member's lag, detect assigned partitions that
-//! are not being fetched, keep track of the member's assignment, and unpause partitions when they are revoked.
+//! are not being fetched, keep track of the member's assignment, and pause or resume partitions in a rebalance.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -110,8 +110,9 @@ impl MemberContext {
         self.joining_since().take_if(|since| since.elapsed() > SLOW_JOIN).is_some()
     }
 
-    /// Keeps librdkafka from looking up the offset of a manual member's new partition. It repeats a lookup that a seek
-    /// has outdated, and then returns to the log's start (`rd_kafka_toppar_handle_Offset`).
+    /// Keeps librdkafka from looking up the offset of a manual member's new partition. If the caller seeks during that
+    /// lookup, librdkafka retries the lookup. Its result then replaces the caller's offset with the log's start
+    /// (`rd_kafka_toppar_handle_Offset`).
     ///
     /// Each partition gets the placeholder offset 0, and is paused before it is assigned. If retention has deleted that
     /// offset, a single fetch of it would start such a lookup.
@@ -300,11 +301,14 @@ mod tests {
         new.add_partition("orders", 0);
         consumer.context().pre_rebalance(&consumer, &Rebalance::Assign(&new));
 
-        // The second record of partition 1 needs a later fetch, so a fetched record of partition 0 would come first.
         let mut assignment = new.clone();
         assignment.add_partition_offset("orders", 1, Offset::Offset(0)).unwrap();
         consumer.assign(&assignment).unwrap();
+
+        // A revocation must not lift the pause, because the partition still has its placeholder offset.
         consumer.context().pre_rebalance(&consumer, &Rebalance::Revoke(&new));
+
+        // These two records take two fetches. If partition 0 were not paused, its record would arrive before the second.
         for _ in 0..2 {
             produce(1);
             assert_eq!(next_partition(), 1);
