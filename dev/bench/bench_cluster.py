@@ -51,7 +51,7 @@ PLACES = {
     "near": Place("NEAR", ["exactly-once", *MAIN_MODES, *PEERS], Topics(1, 48)),
     "far": Place("FAR", ["exactly-once", *MAIN_MODES, *PEERS], Topics(1, 48)),
     "loopback": Place("INTERNAL", [*MAIN_MODES, *PEERS], Topics(1, 6, replicas=1)),
-    "far-tls": Place("CLIENT", ["polling", *PEERS], Topics(1, 480), backlog=100_000),
+    "far-tls": Place("CLIENT", [*MAIN_MODES, *PEERS], Topics(1, 480), backlog=100_000),
     "many-topics": Place("NEAR", ["polling", "one-client", *PEERS], Topics(100, 24), rate=100, backlog=0),
 }
 
