@@ -150,6 +150,11 @@ class Relay(Installation):
         ):
             os.kill(sender, number)
 
+    def suspend(self) -> None:
+        """Waits first, because an unfinished batch would time out during the pause and be sent again."""
+        sleep(SETTLE_SECONDS)
+        self.send_signal(signal.SIGSTOP)
+
     @contextmanager
     def running(self) -> Iterator[Process]:
         """A relay is only suspended between its turns, so that it stays warm."""
@@ -157,5 +162,4 @@ class Relay(Installation):
         self.send_signal(signal.SIGCONT)
         yield self.process
 
-        sleep(SETTLE_SECONDS)
-        self.send_signal(signal.SIGSTOP)
+        self.suspend()

@@ -87,7 +87,7 @@ class Workload:
 
     def drain(self, relay: Relay, events: int, pids: dict[str, int]) -> Drained:
         starts = self._ends()
-        relay.send_signal(signal.SIGSTOP)
+        relay.suspend()
         self._insert(relay, 0, events - 1)
         # The poller would otherwise keep its plans for an empty table.
         relay.sql("analyze outbox (id, published_at)")
