@@ -308,7 +308,7 @@ mod tests {
         // A revocation must not lift the pause, because the partition still has its placeholder offset.
         consumer.context().pre_rebalance(&consumer, &Rebalance::Revoke(&new));
 
-        // These two records take two fetches. If partition 0 were not paused, its record would arrive before the second.
+        // These records take two fetches. If partition 0 were not paused, its record would arrive before the second.
         for _ in 0..2 {
             produce(1);
             assert_eq!(next_partition(), 1);
