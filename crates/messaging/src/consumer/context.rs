@@ -110,9 +110,8 @@ impl MemberContext {
         self.joining_since().take_if(|since| since.elapsed() > SLOW_JOIN).is_some()
     }
 
-    /// Keeps librdkafka from looking up the offset of a manual member's new partition. If the caller seeks during that
-    /// lookup, librdkafka retries the lookup. Its result then replaces the caller's offset with the log's start
-    /// (`rd_kafka_toppar_handle_Offset`).
+    /// Keeps librdkafka from looking up the earliest offset of a manual member's new partition. That lookup can undo a
+    /// seek, because `rd_kafka_toppar_handle_Offset` retries the lookup and then fetches from the earliest offset.
     ///
     /// Each partition gets the placeholder offset 0, and is paused before it is assigned. If retention has deleted that
     /// offset, a single fetch of it would start such a lookup.
