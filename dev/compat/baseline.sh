@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Exports and builds the baseline. The other scripts source this file from the repository root.
 
-BASELINE=${BREW_BASELINE:-dfed7da6}
+BASELINE=${BREW_BASELINE:-1fbac7d6}
 CARGO=${CARGO:-cargo}
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 TARGET=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
