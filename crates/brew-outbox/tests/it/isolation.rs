@@ -1,4 +1,4 @@
-//! A draining consumer that isolates failures dead-letters an event that fails alone, and retries everything else.
+//! A draining consumer dead-letters an event that fails alone, and retries everything else.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -9,6 +9,11 @@ use testkit::{TestDatabase, until};
 
 const REFUSE: &str = "
     create function refuse() returns trigger language plpgsql as $$ begin raise 'no milk'; end $$";
+const NOTES: &str = "
+    create table notes (note text primary key);
+    create view short_notes as select * from notes where length(note) < 2 with check option";
+const INSERT_LONG_NOTE: &str =
+    "insert into notes select string_agg(md5(n::text), '') from generate_series(1, 200) n";
 
 struct Fixture {
     database: TestDatabase,
@@ -56,14 +61,22 @@ async fn record(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(
 
 #[tokio::test]
 async fn each_listed_error_dead_letters_its_event_and_holds_its_key() {
-    for cause in ["trigger", "deferred trigger", "missing row", "conversion"] {
+    let causes = [
+        ("trigger", "no milk"),
+        ("deferred trigger", "no milk"),
+        ("missing row", "are updated"),
+        ("conversion", "mismatched types"),
+        ("index", "index row"),
+        ("view", "check option"),
+    ];
+    for (cause, reason) in causes {
         let fixture = Fixture::new().await;
         let timing = if cause == "deferred trigger" { "initially deferred" } else { "" };
         let trigger = format!(
             "create constraint trigger refuse after insert on seen {timing}
                 for each row when (new.number = 13) execute function refuse()"
         );
-        fixture.database.execute(&trigger).await;
+        fixture.database.execute(&format!("{trigger}; {NOTES}")).await;
         fixture.publish(100).await;
 
         let handler = each(async |tx, message: Message<'_, i32>| match (cause, message.event) {
@@ -73,13 +86,17 @@ async fn each_listed_error_dead_letters_its_event_and_holds_its_key() {
                     tx.query_one_raw(Statement::from_string(DbBackend::Postgres, "select 'x'")).await?;
                 Ok(text.unwrap().try_get_by_index::<i32>(0).map(drop)?)
             }
+            ("index", 13) => Ok(tx.execute_unprepared(INSERT_LONG_NOTE).await.map(drop)?),
+            ("view", 13) => {
+                Ok(tx.execute_unprepared("insert into short_notes values ('ab')").await.map(drop)?)
+            }
             _ => record(tx, message).await,
         });
-        fixture.consumer.clone().isolate_failures().drain(handler).await.unwrap();
+        fixture.consumer.clone().drain(handler).await.unwrap();
 
         let reasons = fixture.dead_letter_reasons().await;
         assert_eq!((fixture.applied().await, reasons.len()), (98, 2), "{cause}");
-        assert!(["no milk", "are updated", "mismatched types"].iter().any(|text| reasons[0].contains(text)));
+        assert!(reasons[0].contains(reason), "{reasons:?}");
         assert!(reasons[1].starts_with("waits behind"), "{reasons:?}");
     }
 }
@@ -94,7 +111,7 @@ async fn listed_error_that_passes_at_once_makes_no_dead_letter() {
         0 | 1 => Err(DbErr::RecordNotUpdated.into()),
         _ => record(tx, message).await,
     });
-    assert_eq!(fixture.consumer.clone().isolate_failures().drain(handler).await.unwrap().dead_letters, 0);
+    assert_eq!(fixture.consumer.clone().drain(handler).await.unwrap().dead_letters, 0);
     assert_eq!(fixture.applied().await, 1);
 }
 
@@ -111,8 +128,9 @@ async fn assert_retries(isolates: bool, fault: &str, dead_letters: usize, fix: &
     fixture.database.execute(&format!("{TIME_ATTEMPTS}; {fault}")).await;
     fixture.publish(50).await;
     let mut consumer = fixture.consumer.clone();
-    if isolates {
-        consumer = consumer.isolate_failures();
+    if !isolates {
+        let pool = fixture.database.application_pool().await;
+        consumer = Consumer::with_options("isolating", &pool, &testkit::kafka(), consumer.options);
     }
     let drain = tokio::spawn(consumer.drain(each(record)));
 
@@ -140,11 +158,17 @@ async fn other_errors_and_other_consumers_make_no_dead_letter() {
     let one_event = "
         create trigger refuse before insert on seen for each row when (new.number = 13) execute function refuse()";
     let own_statement =
-        "create trigger refuse before insert on processed_outbox_ids execute function refuse()";
+        "create trigger refuse before insert on processed_outbox_ids for each row execute function refuse()";
+    // Near a wraparound of transaction ids, every write fails with the SQLSTATE of a value that is too long.
+    let wraparound = format!(
+        "create or replace function refuse() returns trigger language plpgsql
+             as 'begin raise program_limit_exceeded; end'; {own_statement}"
+    );
 
     tokio::join!(
         assert_retries(false, one_event, 0, fix),
         assert_retries(true, own_statement, 0, fix),
+        assert_retries(true, &wraparound, 0, fix),
         assert_retries(true, "drop table seen", 0, "create table seen (number integer)"),
     );
 }

@@ -88,7 +88,7 @@ impl Fixture {
     }
 
     /// Commits the topic's end offsets without metadata, as an operator or an older version does.
-    async fn reset_group_to_end(&self) {
+    pub(crate) async fn reset_group_to_end(&self) {
         let group = messaging::Group::new(&testkit::kafka(), &self.topic).unwrap();
         let ends = group.ends(std::slice::from_ref(&self.topic)).await.unwrap();
         testkit::commit(&group, ends, "").await;

@@ -21,7 +21,7 @@ struct Running {
 impl Running {
     fn start(fixture: &Fixture) -> Self {
         let shutdown = CancellationToken::new();
-        let consumer = fixture.consumer.clone().isolate_failures();
+        let consumer = fixture.consumer.clone();
         Self { task: tokio::spawn(consumer.run(each(record), shutdown.clone())), shutdown }
     }
 

@@ -44,7 +44,7 @@ async fn inbox_sql_functions_accept_an_event_id_once_per_consumer() {
 }
 
 #[tokio::test]
-async fn inbox_sql_functions_reject_null_or_empty_arguments() {
+async fn inbox_sql_functions_reject_invalid_arguments() {
     let client = testkit::database(migrations()).await.client().await;
     for (call, named) in [
         ("inbox_accept('c', null)", "event_id"),
@@ -56,6 +56,8 @@ async fn inbox_sql_functions_reject_null_or_empty_arguments() {
         ("inbox_accept_batch('c', '{a, \"\"}')", "event_ids"),
         ("inbox_prune('c', null)", "older_than"),
         ("inbox_prune('c', '-1 day')", "older_than"),
+        ("inbox_prune('c', '29')", "older_than"),
+        ("inbox_prune('c', '23 hours')", "older_than"),
     ] {
         let error = client.batch_execute(&format!("select {call}")).await.unwrap_err();
         assert_eq!(error.code(), Some(&SqlState::INVALID_PARAMETER_VALUE), "{call}");
