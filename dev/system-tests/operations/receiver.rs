@@ -1,15 +1,21 @@
 //! Tests that `inbox-receiver` delivers events to an HTTP handler. `make test-receiver` covers crashes and outages.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicU16, Ordering::Relaxed},
+};
+
 use events::header;
 use messaging::{Group, Headers, KafkaOptions, Record, admin};
 use nix::sys::signal::Signal;
 use testkit::{
-    Behaviour, Handler, PostedEvent, Server, Service, TestDatabase, free_address, http_get, run_to_end, until,
+    Behaviour, Handler, MARKER, Observer, PostedEvent, Server, Service, TRACEPARENT, TestDatabase,
+    free_address, http_get, run_to_end, until,
 };
 
 use crate::{
     brewctl::{brewctl, listed},
-    shop::program,
+    shop::{BREW, program},
 };
 
 pub const RECEIVER: &str = "inbox-receiver";
@@ -334,4 +340,69 @@ async fn header_with_an_underscore_also_arrives_under_a_name_without_one() {
     assert_eq!(headers["kafka-header-tenant_id"], "7");
     assert_eq!(headers["kafka-header-tenant-id"], "8");
     assert_eq!(headers["kafka-alias-tenant-id"], "7");
+}
+
+/// The console runs too, because it samples the waiting events and the dead letters.
+#[tokio::test]
+async fn answers_of_the_handler_are_stored_with_their_events_and_never_logged() {
+    let app = Application::new().await;
+    let status = Arc::new(AtomicU16::new(503));
+    let current = Arc::clone(&status);
+    let answer = move || {
+        std::future::ready((axum::http::StatusCode::from_u16(current.load(Relaxed)).unwrap(), MARKER))
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    tokio::spawn(
+        axum::serve(listener, axum::Router::new().route("/", axum::routing::post(answer))).into_future(),
+    );
+
+    let send = async |keys: &[&str]| {
+        let records = keys.iter().map(|key| {
+            let headers = Headers::default()
+                .with(header::EVENT_ID, format!("{key} {MARKER}"))
+                .with(header::TRACEPARENT, TRACEPARENT)
+                .with("customer", MARKER);
+            Record { topic: &app.topic, key: key.as_bytes(), payload: MARKER.as_bytes(), headers }
+        });
+        testkit::send(&app.kafka, records.collect()).await;
+    };
+    let until_stored = async |status: u16| {
+        let stored = format!("select count(*) from inbox_waiting where last_error ~ '{status}.*{MARKER}'");
+        until("the stored answer", async || (app.database.number(&stored).await > 0).then_some(())).await;
+    };
+
+    send(&["a", "b", "c"]).await;
+    let observer = Observer::new().await;
+    let settings = [app.settings(), vec![("BREW__HANDLER__URL", url.as_str())]].concat();
+    let receiver = observer.start(&program(RECEIVER), &[], &settings);
+    observer.until_served("/readyz", "the handler is down or overloaded").await;
+    observer.assert_pages_lack_marker().await;
+
+    // Postgres quotes the whole waiting event when it refuses it.
+    let refuse = "alter table inbox_waiting add constraint no_errors check (last_error !~ '500') not valid";
+    app.database.execute(refuse).await;
+    status.store(500, Relaxed);
+    send(&["d"]).await;
+    observer.until_logged(&["failed to use the inbox", "no_errors"]).await;
+    app.database.execute("alter table inbox_waiting drop constraint no_errors").await;
+    until_stored(500).await;
+
+    status.store(422, Relaxed);
+    send(&["e"]).await;
+    until_stored(422).await;
+    let dead_letters = testkit::read(&events::topic::dead_letter(&app.topic, &app.consumer)).await;
+    assert!(dead_letters[0].header(header::DEAD_REASON).unwrap().contains(MARKER));
+
+    let console = Observer::new().await;
+    let arguments = ["console", "--development", "--listen", &console.admin, "--url", &app.database.url];
+    let process = console.start(BREW, &arguments, &[("KAFKA_BROKERS", &app.kafka.brokers)]);
+    console.until_served("/metrics", &app.consumer).await;
+    console.stop_without_marker(process).await;
+
+    observer.stop_without_marker(receiver).await;
+    assert!(observer.has_spans());
+    for status in ["answered 503", "answered 500", "answered 422"] {
+        observer.until_logged(&[status, &app.topic, "event_id"]).await;
+    }
 }

@@ -13,6 +13,7 @@ mod issuer;
 mod kept_connections;
 mod local;
 mod not_run;
+mod observer;
 mod postgres;
 mod process;
 mod proxy;
@@ -33,6 +34,7 @@ pub use history::{History, history};
 pub use issuer::Issuer;
 pub use local::{built_program, ended};
 pub use not_run::{can_measure_memory, not_run};
+pub use observer::{MARKER, Observer};
 pub use postgres::{
     CREATE_SLOT, TestDatabase, database, database_encoded, database_without_template, named_outbox,
 };

@@ -33,7 +33,16 @@ impl Service {
     /// Panics if the program cannot be started.
     #[must_use]
     pub fn logging_to(log: impl Into<Stdio>, program: &str, settings: &[(&str, &str)]) -> Self {
-        Self(command(program, &[], settings).stdout(Stdio::null()).stderr(log).spawn().unwrap())
+        Self::start_logging_to(log, program, &[], settings)
+    }
+
+    pub(crate) fn start_logging_to(
+        log: impl Into<Stdio>,
+        program: &str,
+        arguments: &[&str],
+        settings: &[(&str, &str)],
+    ) -> Self {
+        Self(command(program, arguments, settings).stdout(Stdio::null()).stderr(log).spawn().unwrap())
     }
 
     /// Sends a signal.

@@ -4,9 +4,9 @@ use std::os::unix::process::ExitStatusExt;
 
 use events::header;
 use inventory_service::migrations;
-use testkit::run_to_end;
+use testkit::{MARKER, Observer, run_to_end};
 
-use crate::fixture::{Inventory, order};
+use crate::fixture::{CONSUMER, Inventory, order};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_inventory-service");
 
@@ -71,6 +71,38 @@ async fn failed_batch_is_logged_with_the_trace_of_an_event_that_it_processed() {
     let failure = log.lines().find(|line| line.contains("the shelf has collapsed")).expect(&log);
     let failure: serde_json::Value = serde_json::from_str(failure).unwrap();
     assert_eq!(failure["trace_id"], trace_id, "{failure}");
+}
+
+#[tokio::test]
+async fn failing_events_are_reported_without_their_values() {
+    let inventory = Inventory::new().await;
+    let brokers = testkit::kafka().brokers;
+    let settings = [
+        ("BREW__DATABASE__URL", inventory.database.url.as_str()),
+        ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__CONSUMER__GROUP", &inventory.topic),
+        ("BREW__CONSUMER__TOPICS", &inventory.topic),
+    ];
+    let observer = Observer::new().await;
+    let service = observer.start(PROGRAM, &[], &settings);
+    observer.until_served("/readyz", "200 OK").await;
+
+    inventory.fail_first_reservation(MARKER).await;
+    let mut wrong_type = order(1, &[("latte", 1)]);
+    let mut payload: serde_json::Value = serde_json::from_slice(&wrong_type.payload).unwrap();
+    payload["total_minor"] = MARKER.into();
+    wrong_type.payload = payload.to_string().into_bytes();
+    let wrong_header = order(2, &[("latte", 1)]).with(header::EVENT_ID, MARKER);
+    inventory.send(&[wrong_type, wrong_header, order(3, &[("latte", 1)]).with("customer", MARKER)]).await;
+
+    let reasons = testkit::dead_letter_reasons(&inventory.topic, CONSUMER, 2).await;
+    assert!(reasons.iter().any(|reason| reason.contains(MARKER)), "{reasons:?}");
+    testkit::until("the retry", async || (inventory.effects().await.0 == 1).then_some(())).await;
+
+    observer.stop_without_marker(service).await;
+    assert!(observer.has_spans());
+    observer.until_logged(&["SQLSTATE P0001"]).await;
 }
 
 #[tokio::test]

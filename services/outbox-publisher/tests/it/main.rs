@@ -30,6 +30,7 @@ mod outbox_identity;
 mod parking;
 mod partition_guard;
 mod partition_maintenance;
+mod private_data;
 mod repair;
 mod restarts;
 mod support;
