@@ -7,6 +7,7 @@ mod brewctl;
 mod compacted_topics;
 mod console;
 mod console_health;
+mod dead_letters;
 mod events;
 mod find;
 mod http_proxy;
