@@ -381,6 +381,28 @@ async fn row_that_commits_late_is_published_even_if_higher_ids_were_already_publ
     }
 }
 
+/// A claim flushes the WAL before it locks its shards. A crash could still undo a row that commits afterwards.
+#[tokio::test]
+async fn row_that_commits_after_the_wal_flush_waits_for_the_next_claim() {
+    let database = testkit::database(migrations("shop")).await;
+    let late = database.client().await;
+    late.batch_execute("begin; set local synchronous_commit = off; select outbox_append('a', 't', '{}')")
+        .await
+        .unwrap();
+    database.execute("select outbox_append('b', 't', '{}')").await;
+    let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
+    let any: Vec<i16> = (0..outbox::SHARDS).collect();
+
+    let mut claim = session.lock_shards(&any, 0, 64).await.unwrap();
+    late.batch_execute("commit").await.unwrap();
+    claim.fetch(1000).await.unwrap();
+    assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["b"]);
+    settle_all(claim).await;
+
+    let claim = session.claim(&any, 0, ALL).await.unwrap();
+    assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["a"]);
+}
+
 /// The watermarks of two publishers have advanced past a parked row. After a redrive, both must find the row.
 #[tokio::test]
 async fn claims_find_a_redriven_row_that_is_below_the_watermark() {

@@ -1,13 +1,13 @@
-//! A publisher that crashes, is killed or is terminated loses no event.
+//! A publisher that crashes, is killed or is terminated loses no event. A Postgres crash undoes no published event.
 
 use std::os::unix::process::ExitStatusExt;
 
 use nix::sys::signal::Signal;
-use testkit::{Service, history, run_to_end};
+use testkit::{Server, Service, history, run_to_end};
 
 use crate::{
     common::PROGRAM,
-    support::{outbox_with_rows, pending},
+    support::{self, outbox_with_rows, pending},
 };
 
 #[tokio::test]
@@ -80,4 +80,27 @@ async fn publisher_marks_every_sent_row_before_it_exits_on_sigterm() {
     let marked = database.number("select count(published_at) from outbox").await;
     let history = history(&testkit::read(&topic).await);
     assert_eq!((history.ids.len() as i64, history.repeats), (marked, 0));
+}
+
+/// The writer turns `synchronous_commit` off after its insert, so nothing in the row can show that it did.
+#[tokio::test]
+async fn postgres_crash_undoes_no_published_event_of_an_asynchronous_commit() {
+    let Some(server) = Server::if_any().await else { return };
+    let database = server.database(outbox::migrations("shop")).await;
+    let topic = testkit::topic(&testkit::kafka(), None).await;
+    server.stop_wal_writer().await;
+    let write = format!(
+        "set synchronous_commit = on;
+         begin;
+         insert into outbox (aggregate_id, topic, payload) values ('a', '{topic}', '{{}}');
+         set local synchronous_commit = off;
+         commit"
+    );
+    database.execute(&write).await;
+
+    support::run(&database.url, "--exit-when-drained").await.unwrap();
+    assert_eq!(testkit::read(&topic).await.len(), 1);
+
+    server.kill_session().await;
+    assert_eq!(database.number("select count(*) from outbox").await, 1);
 }
