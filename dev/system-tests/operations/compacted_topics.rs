@@ -1,6 +1,6 @@
 //! Tests that a key of a compacted topic ends on its newest event, even after an old event was sent again.
 
-use std::time::Duration;
+use std::{process::ExitStatus, time::Duration};
 
 use messaging::admin::{self, TopicSpec};
 use nix::sys::signal::Signal;
@@ -51,37 +51,102 @@ impl Outbox {
         versions.dedup();
         versions
     }
+
+    fn publisher(&self, arguments: &[&str], more: &[(&str, &str)]) -> Service {
+        let brokers = testkit::kafka().brokers;
+        let settings = [("DATABASE_URL", self.database.url.as_str()), ("KAFKA_BROKERS", brokers.as_str())];
+        Service::start(&program(PUBLISHER), arguments, &[&settings[..], more].concat())
+    }
+
+    /// Freezes a publisher after it has fetched version 1, and before it sends it. Then ends its claim, and appends
+    /// version 2.
+    async fn publisher_with_lost_claim(&self, arguments: &[&str], more: &[(&str, &str)]) -> Service {
+        self.append(1).await;
+        let delay = [("FAILPOINTS", "relay-claimed=1*delay(4000)->off")];
+        let frozen = self.publisher(arguments, &[&delay[..], more].concat());
+        let sessions =
+            "from pg_stat_activity where datname = current_database() and application_name ~ '^brew'";
+        let claims = format!(
+            "select count(*) {sessions} and state = 'idle in transaction' and query like '%oldest pending rows%'
+                and clock_timestamp() - state_change > interval '600 milliseconds'"
+        );
+        until("the claim", async || (self.database.number(&claims).await > 0).then_some(())).await;
+        frozen.signal(Signal::SIGSTOP);
+
+        self.database.execute(&format!("select pg_terminate_backend(pid, 10000) {sessions}")).await;
+        self.append(2).await;
+        frozen
+    }
+
+    /// Returns a frozen publisher that is about to send version 1, although another one has sent both versions.
+    async fn overtaken_publisher(&self, arguments: &[&str], more: &[(&str, &str)]) -> Service {
+        let frozen = self.publisher_with_lost_claim(arguments, more).await;
+        self.drain().await;
+        assert_eq!(self.versions().await, [1, 2]);
+        frozen
+    }
+}
+
+async fn terminate_and_wake(frozen: Service) -> ExitStatus {
+    frozen.signal(Signal::SIGTERM);
+    frozen.signal(Signal::SIGCONT);
+    frozen.ended().await
 }
 
 #[tokio::test]
 async fn publisher_republishes_the_newest_event_after_it_has_sent_a_late_copy() {
-    let (outbox, kafka) = (Outbox::new().await, testkit::kafka());
-    outbox.append(1).await;
-
-    // Freeze a publisher after it has fetched version 1, and before it sends it.
-    let settings = [
-        ("DATABASE_URL", outbox.database.url.as_str()),
-        ("KAFKA_BROKERS", kafka.brokers.as_str()),
-        ("FAILPOINTS", "relay-claimed=1*delay(4000)->off"),
-    ];
-    let frozen = Service::start(&program(PUBLISHER), &[], &settings);
-    let sessions = "from pg_stat_activity where datname = current_database() and application_name ~ '^brew'";
-    let claims = format!(
-        "select count(*) {sessions} and state = 'idle in transaction' and query like '%oldest pending rows%'
-            and clock_timestamp() - state_change > interval '600 milliseconds'"
-    );
-    until("the claim", async || (outbox.database.number(&claims).await > 0).then_some(())).await;
-    frozen.signal(Signal::SIGSTOP);
-
-    // The publisher loses its claim, and another one sends both versions.
-    outbox.database.execute(&format!("select pg_terminate_backend(pid, 10000) {sessions}")).await;
-    outbox.append(2).await;
-    outbox.drain().await;
-    assert_eq!(outbox.versions().await, [1, 2]);
+    let outbox = Outbox::new().await;
+    let frozen = outbox.overtaken_publisher(&[], &[]).await;
 
     frozen.signal(Signal::SIGCONT);
     until("the late copy", async || (outbox.versions().await.len() > 2).then_some(())).await;
     until("the repair", async || (outbox.versions().await == [1, 2, 1, 2]).then_some(())).await;
+}
+
+#[tokio::test]
+async fn shutdown_leaves_the_repair_of_a_late_copy_to_the_next_publisher() {
+    let outbox = Outbox::new().await;
+    let frozen = outbox.overtaken_publisher(&[], &[]).await;
+
+    assert!(terminate_and_wake(frozen).await.success());
+    outbox.drain().await;
+    assert_eq!(outbox.versions().await, [1, 2, 1, 2]);
+}
+
+#[tokio::test]
+async fn shutdown_waits_until_the_cdc_leader_has_repaired_a_late_copy() {
+    let outbox = Outbox::new().await;
+    testkit::stream(&outbox.database).await;
+    let frozen = outbox.publisher_with_lost_claim(&[], &[]).await;
+    let _leader = outbox.publisher(&[], &[]);
+    until("both versions", async || (outbox.versions().await == [1, 2]).then_some(())).await;
+
+    assert!(terminate_and_wake(frozen).await.success());
+    assert_eq!(outbox.versions().await, [1, 2, 1, 2]);
+}
+
+#[tokio::test]
+async fn drain_repairs_its_late_copy_before_it_exits() {
+    let outbox = Outbox::new().await;
+    let frozen = outbox.overtaken_publisher(&["--exit-when-drained"], &[]).await;
+
+    frozen.signal(Signal::SIGCONT);
+    assert!(frozen.ended().await.success());
+    assert_eq!(outbox.versions().await, [1, 2, 1, 2]);
+}
+
+/// The repair gives up first with the default grace period. The shorter one runs out during the repair.
+#[tokio::test]
+async fn shutdown_fails_if_it_can_neither_make_nor_store_the_repair() {
+    let fails = async |settings: &[(&str, &str)]| {
+        let outbox = Outbox::new().await;
+        let frozen = outbox.overtaken_publisher(&[], settings).await;
+        let holder = outbox.database.client().await;
+        holder.batch_execute("begin; select from outbox_shard for update").await.unwrap();
+
+        assert_eq!(terminate_and_wake(frozen).await.code(), Some(1), "{settings:?}");
+    };
+    tokio::join!(fails(&[]), fails(&[("BREW__DRAIN_GRACE_MS", "7000")]));
 }
 
 #[tokio::test]
