@@ -88,3 +88,15 @@ async fn commands_name_a_truncated_table_and_its_repair() {
     brewctl(&database, "migrate").await.unwrap();
     brewctl(&database, "outbox status").await.unwrap();
 }
+
+#[tokio::test]
+async fn bridge_command_of_a_refused_adoption_selects_the_same_database() {
+    let database = testkit::database(Vec::new()).await;
+    let table = "create table outbox (id bigserial primary key, aggregate_id text, topic text, payload jsonb,
+                                      created_at timestamptz, published_at timestamptz)";
+    database.execute(table).await;
+
+    let refusal = brewctl(&database, &format!("migrate --adopt --url {}", database.url)).await.unwrap_err();
+    let command = refusal.lines().find(|line| line.contains("outbox-publisher bridge")).expect(&refusal);
+    assert!(command.trim().starts_with("DATABASE_URL="), "{command}");
+}

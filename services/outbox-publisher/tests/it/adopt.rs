@@ -7,6 +7,7 @@ use testkit::{Service, TestDatabase, history, until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    bridged::Bridged,
     common::PROGRAM,
     support::{OLD_TABLE, run},
 };
@@ -150,4 +151,40 @@ async fn partition_maintenance_keeps_adopted_rows_until_an_operator_allows_their
         .await
         .unwrap();
     assert_eq!(outbox::maintain_partitions(&mut client, options).await.unwrap().pruned[0].1, 1);
+}
+
+/// Like Hibernate, each writer inserts its event before it locks the business row.
+#[tokio::test]
+async fn unconfirmed_adoption_changes_nothing_and_prints_a_bridge_that_keeps_the_commit_order() {
+    let insert = |value: u32| {
+        format!("insert into outbox (aggregate_id, topic, payload) values ('tea', 'TOPIC', '{value}');")
+    };
+    let tables = format!("{OLD_TABLE} create table prices as select 0 as value; {}", insert(0));
+    let mut fixture = Bridged::new(&tables).await;
+    let url_with_schema = std::mem::replace(&mut fixture.url, fixture.database.url.clone());
+
+    let refusal = fixture.run("migrate --adopt --name prices").await.unwrap_err();
+    assert!(refusal.contains("--writers-lock-first"), "{refusal}");
+    assert_eq!(
+        fixture.database.number("select count(*) from pg_class where relname = 'outbox_shard'").await,
+        0
+    );
+
+    let preview =
+        refusal.lines().find_map(|line| line.trim().strip_prefix("outbox-publisher ")).expect(&refusal);
+    assert!(fixture.run(preview).await.unwrap().contains("would bridge public.outbox"));
+    fixture.run(preview.strip_suffix(" --dry-run").unwrap()).await.unwrap();
+
+    let slow_writer = fixture.database.client().await;
+    slow_writer
+        .batch_execute(&format!("begin; {}", insert(2).replace("TOPIC", &fixture.topic)))
+        .await
+        .unwrap();
+    fixture.execute(&format!("{} update prices set value = 1", insert(1))).await;
+    slow_writer.batch_execute("update prices set value = 2; commit").await.unwrap();
+
+    fixture.url = url_with_schema;
+    let records = fixture.drain().await;
+    assert_eq!(records[0].header("outbox-source"), Some("prices"));
+    assert_eq!(Vec::from_iter(records.into_iter().flat_map(|record| record.payload)), b"012");
 }
