@@ -80,10 +80,24 @@ async fn doctor_reports_changes_that_migrate_cannot_undo() {
     ] {
         let database = outbox_and_inbox().await;
         database.execute(change).await;
-        assert!(run(&database.url, "migrate").await.unwrap().contains("warning"), "{change}");
+        assert!(run(&database.url, "migrate").await.unwrap_err().contains("undo the change"), "{change}");
         let report = run(&database.url, "doctor").await.unwrap_err();
         assert!(report.contains(named) && report.contains("undo the change"), "{report}");
     }
+}
+
+#[tokio::test]
+async fn migrate_and_its_script_fail_and_change_nothing_if_the_outbox_lacks_a_column() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    database.execute("alter table outbox drop headers cascade").await;
+
+    let refusal = run(&database.url, "migrate --inbox").await.unwrap_err();
+    assert!(refusal.contains("column outbox.headers is missing"), "{refusal}");
+    let script = run(&database.url, "migrate --sql --inbox").await.unwrap();
+    let refusal = database.client().await.batch_execute(&script).await.unwrap_err();
+    assert!(refusal.as_db_error().unwrap().message().contains("column outbox.headers is missing"));
+
+    assert_eq!(database.number("select count(to_regclass('processed_outbox_ids'))").await, 0);
 }
 
 /// `migrate` must not start a repair either, because a repair locks the outbox and resets its watermark.
