@@ -1,8 +1,11 @@
 //! Tests of the `brewctl outbox` commands `timers`, `cancel-timer`, `redrive --to-topic`, `mode` and `selftest`.
 
+use testkit::{free_address, run_to_end};
+
 use crate::{
     brewctl::{brewctl, listed},
     console::Console,
+    shop::BREW,
 };
 
 #[tokio::test]
@@ -99,4 +102,24 @@ async fn bridge_command_of_a_refused_adoption_selects_the_same_database() {
     let refusal = brewctl(&database, &format!("migrate --adopt --url {}", database.url)).await.unwrap_err();
     let command = refusal.lines().find(|line| line.contains("outbox-publisher bridge")).expect(&refusal);
     assert!(command.trim().starts_with("DATABASE_URL="), "{command}");
+}
+
+#[tokio::test]
+async fn old_event_is_not_republished_while_kafka_cannot_tell_whether_its_topic_is_compacted() {
+    let (database, brokers) = (testkit::database(outbox::migrations("prices")).await, free_address());
+    let versions = "insert into outbox (aggregate_id, topic, payload, published_at)
+                    values ('tea', 'prices', '1', now()), ('tea', 'prices', '2', now())";
+    database.execute(versions).await;
+    let console = Console::start(&database.url, &brokers, &[]).await;
+
+    let settings = [("DATABASE_URL", database.url.as_str()), ("KAFKA_BROKERS", brokers.as_str())];
+    let command = run_to_end(BREW, &["outbox", "republish", "--id", "1", "--why", "test"], &settings);
+    let target = serde_json::json!({"kind": "row", "source": database.name(), "id": "1"});
+    let action = serde_json::json!({"action": "republish", "targets": [target], "reason": "test"});
+    let (command, response) = tokio::join!(command, console.post("/api/v1/actions").json(&action).send());
+
+    assert_eq!(database.number("select count(published_at) from outbox").await, 2);
+    assert_eq!(command.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&command.stderr).contains("may be compacted"), "{command:?}");
+    assert!(response.unwrap().text().await.unwrap().contains("may be compacted"));
 }
