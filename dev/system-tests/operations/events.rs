@@ -134,6 +134,17 @@ async fn paging_through_several_outboxes_lists_each_event_once_and_newest_first(
 }
 
 #[tokio::test]
+async fn api_returns_an_error_instead_of_an_empty_list_while_its_database_is_down() {
+    let url = format!("postgres://user@{}/library", testkit::free_address());
+    let console = Console::start(&url, &testkit::kafka().brokers, &[]).await;
+    for path in ["/api/v1/failures", "/api/v1/failures?source=library", "/api/v1/events"] {
+        let response = console.get(path).send().await.unwrap();
+        assert_eq!(response.status(), 503, "{path}");
+        assert!(response.text().await.unwrap().contains("library"), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn action_changes_only_the_selected_rows_and_a_dry_run_changes_none() {
     let fixture = Fixture::new().await;
     let topic = fixture.topic.as_str();
