@@ -8,6 +8,7 @@ use testkit::{TestDatabase, run_to_end, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::{
+    brewctl::brewctl,
     console::Console,
     shop::{BREW, PUBLISHER, program},
 };
@@ -187,6 +188,35 @@ async fn action_changes_only_the_selected_rows_and_a_dry_run_changes_none() {
         fixture.console.post("/failures/rows").header("content-type", "application/x-www-form-urlencoded");
     let fields = format!("source={}&ids=3+&action=discard&confirmed=on&reason=test", fixture.database.name());
     assert_eq!(form.body(fields).send().await.unwrap().url().query(), Some("discarded=1"));
+}
+
+#[tokio::test]
+async fn action_on_a_reused_id_leaves_the_older_row_alone() {
+    let fixture = Fixture::new().await;
+    let database = &fixture.database;
+    let rows = "
+        insert into outbox (id, aggregate_id, topic, payload, created_at, published_at, parked_at)
+        values (1, 'old-sent', 'loans', '{}', now() - interval '1 minute', now(), null),
+               (2, 'old-parked', 'loans', '{}', now() - interval '1 minute', null, now()),
+               (1, 'sent', 'loans', '{}', now(), now(), null),
+               (2, 'parked', 'loans', '{}', now(), null, now())";
+    database.execute(rows).await;
+    let unchanged = "select count(*) from outbox where num_nonnulls(published_at, parked_at) = 1";
+
+    for (action, id) in [("republish", "1"), ("redrive", "2"), ("discard", "2")] {
+        let answer = fixture.act(action, fixture.rows(&[id]), false).await;
+        assert!(answer["error"].as_str().is_some_and(|error| error.contains("--key")), "{action}: {answer}");
+    }
+    for command in ["republish --id 1", "redrive 2", "discard 2"] {
+        let refusal = brewctl(database, &format!("outbox {command} --why test")).await.unwrap_err();
+        assert!(refusal.contains("--key"), "{command}: {refusal}");
+    }
+    assert_eq!(database.number(unchanged).await, 4);
+
+    brew(database, "outbox republish --id 1 --key sent --why test").await;
+    brew(database, "outbox discard --key parked --why test").await;
+    assert_eq!(database.number(unchanged).await, 2);
+    assert_eq!(database.number(&format!("{unchanged} and aggregate_id like 'old-%'")).await, 2);
 }
 
 /// The event fails again after a redrive. Find does not see the record that is then discarded.
