@@ -154,6 +154,24 @@ async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_
     assert_no_row_lost(&database, 21_000).await;
 }
 
+/// `pg_dump` takes its snapshot before it locks the tables, so a whole attach can run in between.
+#[tokio::test]
+async fn dump_that_starts_before_an_attach_has_every_row() {
+    for rows in [10, 21_000] {
+        let (database, mut client) = outbox().await;
+        write(&client, "0", Some("0"), rows).await;
+        let dump = database.client().await;
+        dump.batch_execute("begin isolation level repeatable read; select 1").await.unwrap();
+
+        let patient = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
+        let report = maintain_partitions(&mut client, patient).await.unwrap();
+        assert!(!report.made.is_empty() && report.left.is_empty(), "{report:?}");
+
+        let dumped: i64 = dump.query_one("select count(*) from outbox_default", &[]).await.unwrap().get(0);
+        assert_eq!(dumped, i64::from(rows));
+    }
+}
+
 async fn republish_all(client: &mut Client) -> Result<i64, outbox::Error> {
     outbox::republish(client, &Selection::default(), Decider { who: "test", why: "test" }, false).await
 }
