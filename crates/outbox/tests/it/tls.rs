@@ -135,6 +135,25 @@ async fn sql_session_and_replication_connection_follow_the_tls_options_in_the_ur
     }
 }
 
+#[tokio::test]
+async fn url_of_the_production_page_verifies_the_certificate_and_the_host_name() {
+    let page = include_str!("../../../../docs/outbox/production.md");
+    let address = page.lines().find_map(|line| line.strip_prefix("export DATABASE=")).unwrap();
+    let (_, query) = address.trim_matches('\'').split_once('?').unwrap();
+
+    let Some((_server, database, ours)) = tls_server().await else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let root = write(folder.path(), "root.crt", &ours.pem());
+    let other = write(folder.path(), "other.crt", &authority("Coffee").pem());
+    let by_name = database.url.replace("127.0.0.1", "localhost");
+    for (url, ca_file, is_trusted) in
+        [(&by_name, &root, true), (&by_name, &other, false), (&database.url, &root, false)]
+    {
+        let url = format!("{url}?{}", query.replace("/etc/brew/postgres-ca/ca.crt", ca_file));
+        assert_eq!(connect(&session_options(&url)).await.is_ok(), is_trusted, "{url}");
+    }
+}
+
 /// The server's certificate changes to an untrusted one after the SQL session has connected.
 #[tokio::test]
 async fn replication_connection_rejects_an_untrusted_certificate() {
