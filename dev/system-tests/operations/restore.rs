@@ -3,7 +3,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use proto::order::v1::{
+    OrderLine, PlaceOrderRequest, PlaceOrderResponse, order_service_client::OrderServiceClient,
+};
 use serde_json::Value;
+use tonic::Code;
 
 use crate::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
 
@@ -36,6 +40,98 @@ async fn reconcile(shop: &Shop, service: &str, flags: &str) -> Value {
     let reports: Vec<Value> =
         serde_json::from_str(&shop.brew(&format!("reconcile --json {flags}")).await).unwrap();
     reports.into_iter().find(|report| report["database"] == service.replace('-', "_")).unwrap()
+}
+
+/// Every customer uses the same idempotency key. The lines are not sorted, because their order affects the fingerprint.
+fn request_of(customer: &str) -> PlaceOrderRequest {
+    PlaceOrderRequest {
+        customer: customer.to_owned(),
+        lines: ["mocha", "latte"].map(|sku| OrderLine { sku: sku.to_owned(), quantity: 1 }).into(),
+        idempotency_key: "one-key-for-all-customers".to_owned(),
+        payment_token: "tok_good".to_owned(),
+    }
+}
+
+/// Repeats `request` until it is accepted or refused for its key. Returns the order's id, and whether it existed before.
+async fn place(shop: &Shop, request: PlaceOrderRequest) -> Result<(String, bool), Code> {
+    let address = format!("http://{}", shop.addresses[ORDERS]);
+    testkit::until("an answer", async || {
+        let mut client = OrderServiceClient::connect(address.clone()).await.ok()?;
+        match client.place_order(request.clone()).await.map(tonic::Response::into_inner) {
+            Ok(PlaceOrderResponse { order, replayed }) => {
+                let order = order.unwrap();
+                assert_eq!(order.customer, request.customer);
+                Some(Ok((order.order_id, replayed)))
+            }
+            Err(status) => (status.code() == Code::FailedPrecondition).then_some(Err(status.code())),
+        }
+    })
+    .await
+}
+
+/// The first repeat arrives before order-service has noticed the restore.
+#[tokio::test]
+async fn repeated_request_gets_its_recovered_order_back() {
+    let shop = Shop::open().await;
+    shop.await_count(ORDERS, "restore_check where restore_check_passed()", 1).await;
+    let backup = back_up(&shop, ORDERS).await;
+    // Up to version 1.6.0, `order.created` had neither the customer nor the key.
+    shop.brew("outbox pause --of order-service --why test").await;
+    shop.customers.place("latte", "tok_good").await;
+    shop.execute(ORDERS, "update outbox set payload = payload - 'customer' - 'idempotency_key'").await;
+    shop.brew("outbox resume --of order-service --why test").await;
+    let (adas, _) = place(&shop, request_of("ada")).await.unwrap();
+    let (bobs, _) = place(&shop, request_of("bob")).await.unwrap();
+    shop.assert_all_complete(3).await;
+
+    restore(&shop, ORDERS, &backup).await;
+
+    assert_eq!(place(&shop, request_of("bob")).await, Ok((bobs, true)));
+    assert_eq!(place(&shop, request_of("ada")).await, Ok((adas, true)));
+    let changed = PlaceOrderRequest { payment_token: "another".to_owned(), ..request_of("ada") };
+    assert_eq!(place(&shop, changed).await, Err(Code::FailedPrecondition));
+    let (_, replayed) = place(&shop, request_of("cy")).await.unwrap();
+    assert!(!replayed);
+    shop.assert_all_complete(4).await;
+    assert_eq!(shop.count(ORDERS, "orders where customer = '(unknown)'").await, 1);
+    assert_eq!(shop.count(GATEWAY, "ledger where operation = 'capture'").await, 4);
+}
+
+/// Without Kafka, order-service cannot recognise a repeat, and accepts it as a new order.
+#[tokio::test]
+async fn repeat_that_was_accepted_before_the_rebuild_is_cancelled() {
+    let mut shop = Shop::open().await;
+    shop.await_count(ORDERS, "restore_check where restore_check_passed()", 1).await;
+    let backups = [back_up(&shop, ORDERS).await, back_up(&shop, ORDERS).await];
+    let (adas, _) = place(&shop, request_of("ada")).await.unwrap();
+    let (bobs, _) = place(&shop, request_of("bob")).await.unwrap();
+    shop.assert_all_complete(2).await;
+    shop.stop(ORDERS).await;
+    restore(&shop, ORDERS, &backups[0]).await;
+    shop.start(ORDERS, &[("BREW__KAFKA__BROKERS", &testkit::free_address())]).await;
+    // A new customer takes the key that Ada's order had.
+    let (cys, _) = place(&shop, request_of("cy")).await.unwrap();
+    let (repeat, _) = place(&shop, request_of("bob")).await.unwrap();
+
+    // After the second restore, Kafka has both of Bob's orders.
+    for backup in [None, Some(&backups[1])] {
+        shop.stop(ORDERS).await;
+        if let Some(backup) = backup {
+            restore(&shop, ORDERS, backup).await;
+        }
+        shop.start(ORDERS, &[]).await;
+        shop.await_count(ORDERS, "restore_check where restore_check_passed()", 1).await;
+        shop.await_final_orders().await;
+        shop.brew("verify --wait 60s").await;
+
+        assert_eq!(shop.count(GATEWAY, "ledger where operation = 'capture'").await, 3);
+        let cancelled = format!("orders where 'order-' || id = '{repeat}' and status = 'cancelled'");
+        assert_eq!(shop.count(ORDERS, &cancelled).await, 1);
+        assert_eq!(shop.count(ORDERS, &format!("restore_findings where subject = '{repeat}'")).await, 1);
+        for (customer, order) in [("ada", &adas), ("bob", &bobs), ("cy", &cys)] {
+            assert_eq!(place(&shop, request_of(customer)).await, Ok((order.clone(), true)));
+        }
+    }
 }
 
 #[tokio::test]
