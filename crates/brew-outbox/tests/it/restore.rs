@@ -1,5 +1,7 @@
 //! After a database restore, a consumer reapplies the events that the database has lost.
 
+mod recreated_topics;
+
 use std::{num::NonZeroUsize, time::Duration};
 
 use brew_outbox::{
