@@ -6,9 +6,9 @@ use sea_orm::{DbErr, RuntimeErr, SqlxError};
 
 /// Connection exceptions, insufficient resources, shutdowns, system errors, and a read-only server.
 const SERVER_FAULTS: [&str; 5] = ["08", "53", "57P", "58", "25006"];
-/// The SQLSTATE classes of Postgres 18, except 21, 22, 23 and P0. Any other class is an application's own.
+/// The SQLSTATE classes of Postgres 18, except 21, 22, 23, 44, 54 and P0. Any other class is an application's own.
 const UNRELATED_CLASSES: &str = "00 01 02 03 08 09 0A 0B 0F 0L 0P 0Z 10 20 24 25 26 27 28 2B 2D 2F \
-                                 34 38 39 3B 3D 3F 40 42 44 53 54 55 57 58 72 F0 HV XX";
+                                 34 38 39 3B 3D 3F 40 42 53 55 57 58 72 F0 HV XX";
 
 /// The class of a database error, which determines whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,11 @@ pub fn failure(error: &DbErr) -> Failure {
 }
 
 /// Whether `error` can come from one event's content, although [`failure`] classifies it as retryable. Such errors
-/// are those that PL/pgSQL raises (SQLSTATE class P0), a missing row and a failed conversion.
+/// are those that PL/pgSQL raises (SQLSTATE class P0), an exceeded limit (class 54), a missing row and a failed
+/// conversion.
+///
+/// Class 54 is not [`Failure::Data`]. It reports a value that is too long for an index, but also a server that refuses
+/// all writes before a wraparound of transaction ids.
 #[must_use]
 pub fn is_event_error(error: &DbErr) -> bool {
     match error {
@@ -38,7 +42,7 @@ pub fn is_event_error(error: &DbErr) -> bool {
         DbErr::TryIntoErr { .. } | DbErr::Type(_) | DbErr::Json(_) => true,
         DbErr::Exec(RuntimeErr::SqlxError(driver)) | DbErr::Query(RuntimeErr::SqlxError(driver)) => {
             matches!(**driver, SqlxError::RowNotFound | SqlxError::ColumnDecode { .. })
-                || sqlstate(error).is_some_and(|code| code.starts_with("P0"))
+                || sqlstate(error).is_some_and(|code| code.starts_with("P0") || code.starts_with("54"))
         }
         _ => false,
     }
@@ -85,8 +89,8 @@ fn by_sqlstate(code: &str) -> Failure {
     match code {
         // These codes are serialization_failure, deadlock_detected and lock_not_available.
         "40001" | "40P01" | "55P03" => Failure::Conflict,
-        // Class 22 is data exceptions, and class 23 is integrity constraint violations.
-        _ if code.starts_with("22") || code.starts_with("23") => Failure::Data,
+        // These classes are data exceptions, integrity constraint violations and violations of a view's check option.
+        _ if ["22", "23", "44"].iter().any(|class| code.starts_with(class)) => Failure::Data,
         _ => Failure::Unavailable,
     }
 }

@@ -14,11 +14,17 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
-from psycopg.errors import ForeignKeyViolation, UniqueViolation
+from psycopg.errors import (
+    ForeignKeyViolation,
+    ProgramLimitExceeded,
+    UniqueViolation,
+    WithCheckOptionViolation,
+)
 
 BROKERS, TOPIC, NAME = os.environ["KAFKA_BROKERS"], os.environ["KAFKA_TOPIC"], os.environ["CONSUMER_NAME"]
 Headers = list[tuple[str, "str | bytes | None"]]
 RETRY_SECONDS = 300
+REFUSALS = (psycopg.DataError, psycopg.IntegrityError, WithCheckOptionViolation, ProgramLimitExceeded)
 
 database = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
 producer = Producer({"bootstrap.servers": BROKERS, "enable.idempotence": True})
@@ -89,9 +95,9 @@ while True:
             if database.execute("select brew.inbox_accept(%s, %s)", (NAME, event_id)).fetchone() == (True,):
                 database.execute("insert into ratings_seen (id) values (%s)", (rating_id,))
     # Any other database error ends the process. After a restart, Kafka delivers the record again.
-    except (ValueError, RecursionError, psycopg.DataError, psycopg.IntegrityError) as error:
+    except (ValueError, RecursionError, *REFUSALS) as error:
         # A missing parent row may arrive in another partition, which continues after the seek.
-        if isinstance(error, (ForeignKeyViolation, UniqueViolation)) and may_retry(position):
+        if isinstance(error, (ForeignKeyViolation, UniqueViolation, ProgramLimitExceeded)) and may_retry(position):
             time.sleep(1)
             consumer.seek(TopicPartition(TOPIC, *position))
             continue

@@ -79,11 +79,11 @@ func settle(database *pgx.Conn, kafka *kgo.Client, record *kgo.Record) bool {
 		return err
 	})
 
-	// SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+	// These SQLSTATE classes are invalid data, violated constraints and check options, and exceeded limits.
 	position := fmt.Sprint(record.Partition, record.Offset)
 	var refusal *pgconn.PgError
-	if errors.As(err, &refusal) && slices.Contains([]string{"22", "23"}, refusal.Code[:2]) {
-		if slices.Contains([]string{"23503", "23505"}, refusal.Code) && mayRetry(position) {
+	if errors.As(err, &refusal) && slices.Contains([]string{"22", "23", "44", "54"}, refusal.Code[:2]) {
+		if slices.Contains([]string{"23503", "23505", "54000"}, refusal.Code) && mayRetry(position) {
 			return false
 		}
 		err = kafka.ProduceSync(ctx, deadLetter(record, err)).FirstErr()

@@ -52,11 +52,11 @@ public class Consume {
                     } catch (IOException | JacksonException unreadable) {
                         producer.send(deadLetter(record, unreadable.toString())).get();
                     } catch (SQLException error) {
-                        // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
-                        if (!String.valueOf(error.getSQLState()).matches("2[23]...")) throw error;
+                        // These SQLSTATE classes are invalid data, violated constraints and check options, and exceeded limits.
+                        if (!String.valueOf(error.getSQLState()).matches("(22|23|44|54)...")) throw error;
                         database.rollback();
                         // A missing parent row may arrive in another partition, which continues after the seek.
-                        if (error.getSQLState().matches("2350[35]") && mayRetry(position)) {
+                        if (error.getSQLState().matches("23503|23505|54000") && mayRetry(position)) {
                             Thread.sleep(1000);
                             consumer.seek(partition, record.offset());
                             break;

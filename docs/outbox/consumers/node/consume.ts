@@ -59,10 +59,10 @@ async function handle(record: EachMessagePayload, position: string): Promise<"re
     if (rows[0].is_new) await database.query("insert into ratings_seen (id) values ($1)", [event.ratingId]);
     await database.query("commit");
   } catch (error) {
-    // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
-    if (!(error instanceof pg.DatabaseError && /^2[23]/.test(error.code ?? ""))) throw error;
+    // These SQLSTATE classes are invalid data, violated constraints and check options, and exceeded limits.
+    if (!(error instanceof pg.DatabaseError && /^(22|23|44|54)/.test(error.code ?? ""))) throw error;
     await database.query("rollback");
-    if (/^2350[35]/.test(error.code ?? "") && mayRetry(position)) return "retry";
+    if (/^(23503|23505|54000)/.test(error.code ?? "") && mayRetry(position)) return "retry";
     await deadLetter(record, error.message);
   }
 }
