@@ -35,8 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // A service spawns `run` instead of `drain`.
     Relay::new(&url, &kafka).drain().await?;
-    let consumer = Consumer::new("reminders", &db, &kafka, &[TOPIC]);
-    consumer.event_id_header("event-id").isolate_failures().drain(each(remind)).await?;
+    Consumer::new("reminders", &db, &kafka, &[TOPIC]).drain(each(remind)).await?;
     Ok(())
 }
 

@@ -1,9 +1,8 @@
 -- Records a discarded event as processed by consumer $4. $1 to $3 are its outbox id, its source and its event id.
--- A consumer stores its events in one of two forms: with all three values, or with only the event id (the outbox id is
--- then 0). This statement uses the same form as the newest rows of the consumer. If the consumer has no rows yet, the
--- statement stores both forms.
+-- It stores the forms of id (../src/identity.rs) that the consumer's newest rows have, or both if there is no row.
 with newest as (
-    select outbox_id = 0 as by_event_id from processed_outbox_ids where consumer = $4 order by processed_at desc limit 2)
+    select outbox_id = 0 as by_event_id from processed_outbox_ids where consumer = $4
+     order by processed_at desc fetch first 2 rows with ties)
 insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
 select outbox_id, source, $3::uuid, $4::text
   from (values ($1::bigint, $2::text), (0, '')) as forms (outbox_id, source)

@@ -104,6 +104,18 @@ pub async fn record_dead_letter(
     }
 }
 
+/// Whether this role may store ids, but lacks a privilege on `dead_letter_waits`. A role without any grant may be
+/// waiting for a restore to end, so it does not count.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn is_denied_holds(db: &DatabaseConnection) -> Result<bool, DbErr> {
+    let sql = "select from unnest('{select, insert, update, delete}'::text[]) privilege
+                where has_table_privilege(to_regclass('processed_outbox_ids'), 'insert')
+                  and not has_table_privilege(to_regclass('dead_letter_waits'), privilege)";
+    Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
+}
+
 /// Returns the first `limit` dead letters of `aggregates` in the partition of `last`, up to and including `last`.
 /// The result maps each original offset to its aggregate.
 pub async fn held_offsets(

@@ -21,6 +21,7 @@ mod blocked;
 mod compat;
 mod decisions;
 mod event_id;
+mod identity;
 #[doc(hidden)]
 pub mod internal;
 mod offsets;
@@ -41,15 +42,16 @@ use events::{Envelope, Place};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement};
 use uuid::Uuid;
 
-use crate::text::Escapes;
+use crate::{identity::EventKey, text::Escapes};
 
-pub use blocked::{Blocker, record_dead_letter};
+pub use blocked::{Blocker, is_denied_holds, record_dead_letter};
 pub use compat::*;
 pub use decisions::{
     Action, DeadLetter, blocked_aggregates, blocking_positions, decided_dead_letters, record_decision,
     release,
 };
 pub use event_id::{envelope_by_event_id, event_uuid};
+pub use identity::{Identity, add_event_ids};
 pub use offsets::{advance_offsets, can_store_offsets};
 pub use prune::{Options, check_retention, prune, run_pruner};
 
@@ -184,6 +186,7 @@ pub fn migrations() -> Vec<Migration> {
         migration!("inbox", "0010_pruning_problem"),
         migration!("inbox", "0011_watches"),
         migration!("inbox", "0012_advice"),
+        migration!("inbox", "0013_safe_defaults"),
     ]
     .map(repeatable)
     .into()
@@ -203,6 +206,7 @@ pub fn migrations() -> Vec<Migration> {
 pub async fn accept(
     tx: &DatabaseTransaction,
     consumer: &str,
+    identity: Identity,
     batch: &[Arrival<'_>],
 ) -> Result<Vec<Accepted>, Error> {
     let mut texts = Vec::new();
@@ -214,13 +218,17 @@ pub async fn accept(
 
     let blockers = blocked::find_blockers(tx, consumer, batch, &escapes).await.map_err(Error::Waits)?;
     let unblocked = batch.iter().zip(&blockers).filter(|(_, blocker)| blocker.is_none());
-    let keys: BTreeSet<EventKey> =
-        unblocked.map(|(arrival, _)| event_key(arrival.envelope, &escapes)).collect();
-    let mut inserted = insert(tx, consumer, keys).await.map_err(Error::Accept)?;
+    let keys = Vec::from_iter(unblocked.map(|(arrival, _)| identity.stored_keys(arrival.envelope, &escapes)));
+    let sorted = keys.iter().flatten().cloned().collect();
+    let inserted = insert(tx, consumer, sorted).await.map_err(Error::Accept)?;
+
+    // An event is known if the inbox already had either form of its id.
+    let known = keys.into_iter().filter(|forms| !forms.iter().all(|key| inserted.contains(key)));
+    let mut known: BTreeSet<EventKey> = known.map(|[shared, _]| shared).collect();
     let outcome = |(arrival, blocker): (&Arrival<'_>, Option<Blocker>)| match blocker {
         Some(blocker) => Accepted::Waits(blocker),
-        // `remove` returns true only once per key, so a second copy of the event in this batch counts as a duplicate.
-        None if inserted.remove(&event_key(arrival.envelope, &escapes)) => Accepted::New,
+        // `insert` returns true only once per key, so a second copy of the event in this batch counts as a duplicate.
+        None if known.insert(identity.key(arrival.envelope, &escapes)) => Accepted::New,
         None => Accepted::Known,
     };
     Ok(batch.iter().zip(blockers).map(outcome).collect())
@@ -243,11 +251,4 @@ async fn insert(
             Ok((row.try_get("", "outbox_id")?, row.try_get("", "source")?, row.try_get("", "event_id")?))
         })
         .collect()
-}
-
-/// An event's identity in the inbox: its outbox id, the name of its outbox and its event id.
-type EventKey = (i64, String, Uuid);
-
-fn event_key(envelope: &Envelope, escapes: &Escapes) -> EventKey {
-    (envelope.outbox_id.0, escapes.stored(&envelope.source), envelope.event_id.0)
 }

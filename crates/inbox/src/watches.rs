@@ -11,7 +11,7 @@ use crate::{internal::merge_gaps, session::Session};
 
 /// A check is overdue after twice its delay plus this time. A restarted console needs one delay to resume.
 const GRACE: Duration = Duration::from_secs(30);
-/// `inbox_prune` warns if it is to delete younger ids.
+/// `inbox_prune` refuses to delete younger ids.
 pub const YOUNGEST_PRUNED: Duration = Duration::from_hours(24);
 
 const IS_READABLE: &str = "

@@ -106,10 +106,13 @@ fn decode(record: &Received) -> Result<Loan, DecodeError> {
 async fn apply_loans(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec<HeldBack>, DbErr> {
     let tx = db.begin().await?;
     let arrivals: Vec<_> = batch.iter().map(|loan| Arrival::new(&loan.0, &loan.1, false)).collect();
-    let accepted = inbox::accept(&tx, GROUP, &arrivals).await.map_err(|error| match error {
-        inbox::Error::Accept(source) | inbox::Error::Waits(source) => source,
-        other => DbErr::Custom(other.to_string()),
-    })?;
+    let accepted =
+        inbox::accept(&tx, GROUP, inbox::Identity::EventId, &arrivals).await.map_err(
+            |error| match error {
+                inbox::Error::Accept(source) | inbox::Error::Waits(source) => source,
+                other => DbErr::Custom(other.to_string()),
+            },
+        )?;
     for (loan, accepted) in batch.iter().zip(&accepted) {
         if *accepted == Accepted::New {
             let put = "insert into shelf values ($1, $2) on conflict (title) do update set holder = $2";

@@ -20,7 +20,7 @@ pub async fn apply_new<
 ) -> Result<Vec<Accepted>, E> {
     let mut tx = Fence::Optional.begin(db).await?;
     let arrivals = Vec::from_iter(batch.iter().map(|(arrival, _)| *arrival));
-    let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
+    let accepted = inbox::accept(&tx, consumer, inbox::Identity::OutboxRow, &arrivals).await?;
 
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
     let events = Vec::from_iter(new.map(|((arrival, event), _)| (arrival.envelope, *event)));

@@ -119,6 +119,7 @@ impl Consumer {
 
     /// Stores offsets and gaps as [`Self::run`] does, for a caller that recovers from a restore in its own way. If the
     /// consumer isolates failures, invalid data waits too, because a dead letter would let an order time out.
+    /// The inbox gets one row per event, which has the outbox id.
     #[doc(hidden)]
     pub async fn consume_without_rewinds<H: BatchHandler>(
         self,
@@ -126,7 +127,7 @@ impl Consumer {
         mode: ConsumeMode,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
-        Self { rewinds: false, invalid_data_waits: true, ..self }
+        Self { rewinds: false, invalid_data_waits: true, identity: inbox::Identity::OutboxRow, ..self }
             .consume_tracked(handler, mode, shutdown)
             .await
     }
@@ -173,7 +174,8 @@ impl Consumer {
         record: &Received,
     ) -> Result<Option<Decoded<H::Event>>, String> {
         let envelope = match self.event_id_header {
-            Some(name) => inbox::envelope_by_event_id(name, |name| record.header(name), record.aggregate()),
+            Some(name) => inbox::envelope_by_event_id(name, |name| record.header(name), record.aggregate())
+                .map(|envelope| with_outbox_row(envelope, record)),
             None => Envelope::from_headers(record.header_pairs()),
         };
         let envelope = envelope.map_err(|error| error.to_string())?;
@@ -289,5 +291,16 @@ impl Consumer {
         )
         .await;
         noted.map_err(|error| Failure::from(error).error)
+    }
+}
+
+/// Adds the outbox id and the source if Brew has published the record under this event id. The inbox may know the event
+/// only in that form.
+fn with_outbox_row(envelope: Envelope, record: &Received) -> Envelope {
+    match Envelope::from_headers(record.header_pairs()) {
+        Ok(Envelope { outbox_id, source, event_id, .. }) if event_id == envelope.event_id => {
+            Envelope { outbox_id, source, ..envelope }
+        }
+        _ => envelope,
     }
 }

@@ -6,6 +6,7 @@ mod each;
 mod failure;
 mod isolation;
 mod offsets;
+mod start;
 mod streaks;
 mod transaction;
 
@@ -14,10 +15,10 @@ use std::{
     sync::Arc,
 };
 
-use messaging::admin::{self, TopicSpec};
+use inbox::Identity;
 use sea_orm::DatabaseConnection;
 
-use crate::{CancellationToken, Error, KafkaOptions, setup};
+use crate::{CancellationToken, Error, KafkaOptions};
 pub use batch::{Batch, BatchHandler, Outcome};
 pub use each::{Each, Message, each};
 pub use events::{Envelope, Place};
@@ -35,11 +36,12 @@ pub struct Consumer {
     db: DatabaseConnection,
     kafka: KafkaOptions,
     event_id_header: Option<&'static str>,
+    identity: Identity,
     /// `None` unless the consumer isolates failures.
     isolation: Option<Arc<isolation::Isolation>>,
     /// Whether the consumer reads Kafka again when its database has lost offsets.
     rewinds: bool,
-    /// Whether SQLSTATE classes 22 and 23 are isolated too, instead of making a dead letter at once.
+    /// Whether SQLSTATE classes 22, 23 and 44 are isolated too, instead of making a dead letter at once.
     invalid_data_waits: bool,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
@@ -52,6 +54,9 @@ pub struct Consumer {
 impl Consumer {
     /// Creates a consumer of `topics`, with `name` as its consumer group. `name` also identifies the consumer in the
     /// inbox, so a renamed consumer applies every event again.
+    ///
+    /// The consumer skips a repeated event id, [isolates failures](Self::isolate_failures), and holds a key's later
+    /// events behind its dead letter.
     #[must_use]
     pub fn new(name: &'static str, db: &DatabaseConnection, kafka: &KafkaOptions, topics: &[&str]) -> Self {
         let options = ConsumerOptions {
@@ -60,12 +65,13 @@ impl Consumer {
             members: NonZeroUsize::MIN,
             batch_max_records: 100,
             batch_wait_ms: 5,
-            dead_letter_aggregates_wait: false,
+            dead_letter_aggregates_wait: true,
         };
-        Self::with_options(name, db, kafka, options)
+        Self::with_options(name, db, kafka, options).isolate_failures()
     }
 
-    /// Creates a consumer from explicit options, such as those in a settings file. [`Self::new`] uses the defaults.
+    /// Creates a consumer from explicit options, such as those in a settings file. Unlike [`Self::new`], it retries a
+    /// failing event while all others wait, unless you call [`Self::isolate_failures`].
     #[must_use]
     pub fn with_options(
         name: &'static str,
@@ -84,6 +90,7 @@ impl Consumer {
             db: db.clone(),
             kafka: kafka.clone(),
             event_id_header: None,
+            identity: Identity::EventId,
             isolation: None,
             rewinds: true,
             invalid_data_waits: false,
@@ -97,9 +104,7 @@ impl Consumer {
     /// producers write `ce_id`. The id must be unique among all producers of the consumer's topics, so serial ids from
     /// two different tables are not suitable. A `ce_id` that is not a UUID is combined with `ce_source`.
     ///
-    /// With this setting, the consumer writes the same inbox rows as [`accept`](crate::accept) does. Each [`Envelope`]
-    /// has the outbox id 0 and an empty source. Do not add or remove this call for an existing consumer: it would no
-    /// longer recognise the events that it has applied.
+    /// The [`Envelope`] of another producer's record has the outbox id 0 and an empty source.
     #[must_use]
     pub fn event_id_header(self, name: &'static str) -> Self {
         Self { event_id_header: Some(name), ..self }
@@ -107,19 +112,19 @@ impl Consumer {
 
     /// Keeps one failing event from holding up the other keys. The event waits in memory with its key's later events,
     /// if its handler or its commit fails with a database error, unless the server or the connection is at fault. The
-    /// handler waits at most two seconds for a lock.
+    /// handler waits at most two seconds for a lock. [`Self::new`] calls this.
     ///
     /// Only these errors can make a dead letter of it:
     ///
     /// - an exception that PL/pgSQL raises, as in a trigger (SQLSTATE class P0, or a class of your own)
-    /// - a cardinality violation (class 21)
+    /// - a cardinality violation (class 21), or an exceeded limit such as the size of an index entry (class 54)
     /// - SeaORM's errors for a missing row, such as `RecordNotUpdated`, or for a failed conversion
     ///
     /// That happens if it still fails after 30 seconds, and another event of its type has succeeded meanwhile. Without
     /// such a success, the consumer assumes an outage. It then makes at most one dead letter a minute, from the fifth
     /// minute on.
     ///
-    /// [`Self::drain`] isolates only class P0 and SeaORM's errors, and does not wait. It makes the dead letter after
+    /// [`Self::drain`] isolates only classes P0 and 54 and SeaORM's errors, and does not wait. It makes the dead letter after
     /// three attempts, and assumes an outage if five keys of one event type fail in a row.
     ///
     /// The later events of a dead letter's key are held until it is applied or discarded. To apply them instead, set
@@ -139,8 +144,8 @@ impl Consumer {
     /// # Errors
     /// At start-up, returns an error if Kafka is unreachable or a topic is missing. A fatal error of the Kafka client
     /// is returned at any time. Outages after start-up are logged with `tracing` and retried.
-    pub async fn run(self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
-        let Some(prepared) = shutdown.run_until_cancelled(self.prepare_topics()).await else { return Ok(()) };
+    pub async fn run(mut self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
+        let Some(prepared) = shutdown.run_until_cancelled(self.prepare()).await else { return Ok(()) };
         prepared?;
         let retention = messaging::retention_fetcher(&self.kafka, &self.options.topics);
         let prune = inbox::run_pruner(
@@ -151,8 +156,10 @@ impl Consumer {
             true,
             shutdown.clone(),
         );
-        let consume = self.consume_tracked(&handler, ConsumeMode::Forever, shutdown);
-        tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }).map(drop)
+        // This can take minutes on a large inbox, so events do not wait for it.
+        let add_event_ids = async { Ok(shutdown.run_until_cancelled(self.add_event_ids()).await) };
+        let consume = self.consume_tracked(&handler, ConsumeMode::Forever, shutdown.clone());
+        tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }, add_event_ids).map(drop)
     }
 
     /// Consumes events until it reaches the end of the topics, and then returns.
@@ -160,18 +167,9 @@ impl Consumer {
     /// # Errors
     /// At start-up, returns an error if Kafka is unreachable or a topic is missing. A fatal error of the Kafka client
     /// is returned at any time.
-    pub async fn drain(self, handler: impl BatchHandler) -> Result<Consumption, Error> {
-        self.prepare_topics().await?;
+    pub async fn drain(mut self, handler: impl BatchHandler) -> Result<Consumption, Error> {
+        self.prepare().await?;
+        self.add_event_ids().await;
         Ok(self.consume_tracked(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
-    }
-
-    #[doc(hidden)]
-    pub async fn prepare_topics(&self) -> Result<(), Error> {
-        for topic in &self.options.topics {
-            admin::offsets(&self.kafka, topic, setup::TIMEOUT).await?;
-            let dead_letters = events::topic::dead_letter(topic, self.name);
-            setup::create_if_missing(&self.kafka, &dead_letters, TopicSpec::of_dead_letters).await?;
-        }
-        Ok(())
     }
 }

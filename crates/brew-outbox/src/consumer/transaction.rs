@@ -49,7 +49,7 @@ impl Consumer {
         // 2. Insert the events' ids into the inbox. crates/inbox/src/lib.rs runs accept.sql, with its ON CONFLICT.
         let waits = self.options.dead_letter_aggregates_wait;
         let arrivals = records.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits));
-        let accepted = inbox::accept(&tx, self.name, &Vec::from_iter(arrivals)).await?;
+        let accepted = inbox::accept(&tx, self.name, self.identity, &Vec::from_iter(arrivals)).await?;
         let new = (0..records.len()).filter(|at| accepted[*at] == Accepted::New);
         let events = Vec::from_iter(new.map(|at| (&envelopes[at], &records[at].event)));
 

@@ -39,8 +39,7 @@ async fn consumer_applies_and_blocks_keys_outside_the_encoding_before_migration_
         tx.execute_unprepared(&format!("insert into seen values ({})", message.event)).await?;
         if matches!(message.event, 13) { Err(Failure::dead_letter("凶\0")) } else { Ok(()) }
     });
-    let mut consumer = Consumer::new("tea", &pool, &kafka, &[&topic]);
-    consumer.options.dead_letter_aggregates_wait = true;
+    let consumer = Consumer::new("tea", &pool, &kafka, &[&topic]);
     let drained = tokio::time::timeout(Duration::from_secs(60), consumer.drain(handler)).await.unwrap();
     assert_eq!(drained.unwrap().dead_letters, 3);
     assert_eq!(database.number("select sum(number) from seen").await, 5401);

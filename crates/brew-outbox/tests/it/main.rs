@@ -85,6 +85,7 @@ async fn consumer_applies_each_valid_event_exactly_once() {
 
     let (mut consumer, shutdown) =
         (Consumer::new("adder", &pool, &kafka, &[&topic]), CancellationToken::new());
+    consumer.options.dead_letter_aggregates_wait = false;
     let tasks = [
         tokio::spawn(Relay::new(&database.url, &kafka).run(shutdown.clone())),
         tokio::spawn(consumer.clone().run(each(add), shutdown.clone())),

@@ -145,7 +145,7 @@ async fn running_consumers_reapply_the_events_that_a_database_restore_lost() {
 async fn consumer_rereads_only_the_lost_events_when_it_starts_on_a_restored_database() {
     let fixture = Fixture::new().await;
     let drain = async || fixture.consumer.clone().drain(each(record)).await.unwrap();
-    let unreadable = format!("select outbox_append('0', '{}', '\"text\"')", fixture.topic);
+    let unreadable = format!("select outbox_append('unreadable', '{}', '\"text\"')", fixture.topic);
     fixture.publish(&format!("{}; {unreadable}", fixture.append_sql(1, 30))).await;
     assert_eq!(drain().await.dead_letters, 1);
     // The dead-lettered record is the last one in its partition, and was never applied. The next run must not mistake
@@ -203,8 +203,7 @@ impl BatchHandler for CrashAfterCommit {
 
 #[tokio::test]
 async fn blocked_record_gets_its_dead_letter_after_a_crash_during_a_replay() {
-    let mut fixture = Fixture::new().await;
-    fixture.consumer.options.dead_letter_aggregates_wait = true;
+    let fixture = Fixture::new().await;
     let drain = async || fixture.consumer.clone().drain(each(record)).await.unwrap();
     fixture.publish(&format!("select outbox_append('0', '{}', '\"text\"')", fixture.topic)).await;
     drain().await;

@@ -28,7 +28,7 @@ async fn deliver(pool: &DatabaseConnection, offsets: &[i64]) -> Vec<String> {
     let batch: Vec<Arrival<'_>> =
         events.iter().map(|(envelope, place)| Arrival { envelope, first_place: Some(place) }).collect();
     let tx = pool.begin().await.unwrap();
-    let accepted = inbox::accept(&tx, CONSUMER, &batch).await.unwrap();
+    let accepted = inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap();
     tx.commit().await.unwrap();
     let symbols = accepted.iter().map(|outcome| match outcome {
         Accepted::New => "+".to_owned(),
@@ -85,7 +85,10 @@ async fn aggregate_stays_blocked_if_the_consumer_rolls_back_a_redriven_record() 
     let (event, first) = (envelope(5, "a", 5), place(5));
     let tx = pool.begin().await.unwrap();
     let batch = [Arrival { envelope: &event, first_place: Some(&first) }];
-    assert_eq!(inbox::accept(&tx, CONSUMER, &batch).await.unwrap(), [Accepted::New]);
+    assert_eq!(
+        inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap(),
+        [Accepted::New]
+    );
     tx.rollback().await.unwrap();
     assert_eq!(deliver(&pool, &[6]).await, ["5"]);
 }
@@ -106,16 +109,19 @@ async fn dead_letter_does_not_block_unrelated_records() {
     ];
     let tx = pool.begin().await.unwrap();
     assert_eq!(
-        inbox::accept(&tx, CONSUMER, &batch).await.unwrap(),
+        inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap(),
         [Accepted::New, Accepted::New, Accepted::New]
     );
     // Another consumer in the same database is not blocked. Neither is a consumer that has blocking turned off.
     let event = envelope(9, "a", 9);
     let later = place(9);
     let batch = [Arrival { envelope: &event, first_place: Some(&later) }];
-    assert_eq!(inbox::accept(&tx, "d", &batch).await.unwrap(), [Accepted::New]);
+    assert_eq!(inbox::accept(&tx, "d", inbox::Identity::OutboxRow, &batch).await.unwrap(), [Accepted::New]);
     let batch = [Arrival { envelope: &event, first_place: None }];
-    assert_eq!(inbox::accept(&tx, CONSUMER, &batch).await.unwrap(), [Accepted::New]);
+    assert_eq!(
+        inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap(),
+        [Accepted::New]
+    );
 }
 
 /// In contrast, the aggregate stays blocked when a redrive is recorded, because the record has not been applied yet.

@@ -27,7 +27,7 @@ fn envelope(id: i64, source: &str, event: u128) -> Envelope {
 async fn accept(tx: &DatabaseTransaction, consumer: &str, batch: &[&Envelope]) -> Vec<bool> {
     let arrivals: Vec<Arrival<'_>> =
         batch.iter().map(|envelope| Arrival { envelope, first_place: None }).collect();
-    let accepted = inbox::accept(tx, consumer, &arrivals).await.unwrap();
+    let accepted = inbox::accept(tx, consumer, inbox::Identity::OutboxRow, &arrivals).await.unwrap();
     accepted.iter().map(|outcome| *outcome == Accepted::New).collect()
 }
 

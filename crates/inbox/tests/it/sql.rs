@@ -122,7 +122,13 @@ async fn inbox_accepts_no_event_while_its_primary_key_is_missing() {
         assert!(database.client().await.batch_execute(call).await.is_err(), "{call}");
     }
     let (tx, envelope) = (database.pool().await.begin().await.unwrap(), crate::envelope(1, "a", 1));
-    let error = inbox::accept(&tx, "c", &[inbox::Arrival { envelope: &envelope, first_place: None }]).await;
+    let error = inbox::accept(
+        &tx,
+        "c",
+        inbox::Identity::OutboxRow,
+        &[inbox::Arrival { envelope: &envelope, first_place: None }],
+    )
+    .await;
     let Err(inbox::Error::Accept(error)) = error else { panic!("{error:?}") };
     assert_eq!(database::failure(&error), database::Failure::Unavailable);
 }

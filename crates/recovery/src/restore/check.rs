@@ -279,7 +279,8 @@ impl<R: Rebuild> Check<'_, R> {
         let arrivals: Vec<_> =
             deliveries.iter().map(|item| Arrival::new(&item.envelope, &item.first_place, blocks)).collect();
         let savepoint = tx.begin().await?;
-        let accepted = inbox::accept(&savepoint, self.service.name, &arrivals).await?;
+        let accepted =
+            inbox::accept(&savepoint, self.service.name, inbox::Identity::OutboxRow, &arrivals).await?;
         let (mut events, mut blocked, mut consumed_before) = (Vec::new(), Vec::new(), false);
         for ((record, delivery), accepted) in records.iter().zip(&deliveries).zip(accepted) {
             let consumed = is_consumed(record, committed);
