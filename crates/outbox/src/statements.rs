@@ -99,6 +99,7 @@ pub(crate) struct Statements {
     pub(crate) oldest_writer: Query,
     pub(crate) save_watermark: Query,
     pub(crate) poll: Query,
+    pub(crate) flush_wal: Query,
     pub(crate) lock_shards: Query,
     pub(crate) claim_state: Query,
     pub(crate) fetch_pending: Query,
@@ -123,6 +124,7 @@ impl Statements {
             oldest_writer: query(include_str!("../sql/oldest_writer.sql"), &[]).await?,
             save_watermark: query(SAVE_WATERMARK.as_str(), &[Type::INT8, Type::INT8]).await?,
             poll: query(include_str!("../sql/poll.sql"), &[Type::INT8, Type::BOOL]).await?,
+            flush_wal: query(include_str!("../sql/flush_wal.sql"), &[Type::INT8, Type::INT8]).await?,
             lock_shards: query(
                 include_str!("../sql/lock_shards.sql"),
                 &[Type::INT2_ARRAY, Type::BOOL, Type::INT2, Type::INT8],

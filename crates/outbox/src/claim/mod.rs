@@ -6,10 +6,12 @@
 //! * A **requeued** row has become pending again. Its id may be below the watermark, the id at which fetches start, so
 //!   `outbox_recalled` lists the requeued rows separately.
 //! * [`watermark`] decides where a fetch starts, [`fairness`] divides the batch among the shards, [`content`] limits
-//!   the batch's size, and [`blocks`] handles aggregates with a rejected row.
+//!   the batch's size, and [`blocks`] handles aggregates with a rejected row. [`durable`] leaves out the rows that a
+//!   crash could still undo.
 
 mod blocks;
 mod content;
+mod durable;
 mod fairness;
 mod row;
 mod watermark;
@@ -23,6 +25,7 @@ use tokio_postgres::{Client, Error as DbError};
 use crate::{Error, SHARDS, Session, session::ScanState};
 use blocks::Blocks;
 use content::{Page, Reader};
+use durable::{Durable, flush_and_begin};
 pub(crate) use fairness::Fairness;
 pub use row::{Blocked, PendingRow};
 pub(crate) use row::{FetchedRow, RowKey, parse_headers, update_rows};
@@ -43,6 +46,7 @@ pub struct Claim<'s> {
     pub(crate) rows: Vec<FetchedRow>,
     /// The rows that came with the lock, before it was known which shards would be locked.
     prefetched: Option<(PendingQuery, Page)>,
+    durable: Durable,
     scans: Vec<Scan>,
     /// The changes to blocked aggregates that [`Self::settle`] must write. `None` if no aggregate in the outbox is
     /// blocked, and Postgres could read every fetched row.
@@ -143,7 +147,7 @@ impl Session {
         // A timeout here causes no duplicates, because no record has been sent yet.
         let table_lock = if self.is_shared { "; lock table outbox in row exclusive mode" } else { "" };
         let begin = format!("{}{table_lock}", self.begin_sql);
-        let (locked, state, page) = loop {
+        let (durable, locked, state, page) = loop {
             self.in_claim = true;
             let Self { client, statements, streamed, scan, idle_timeout, .. } = &*self;
             let reader = Reader { client, statements, unreadable: Vec::new() };
@@ -152,8 +156,8 @@ impl Session {
 
             // tokio-postgres pipelines these queries, so they take one round trip and run in this order. Each has its
             // own snapshot.
-            let ((), ids, locked, state, page) = try_join5(
-                client.batch_execute(&begin),
+            let (durable, ids, locked, state, page) = try_join5(
+                flush_and_begin(self, &begin),
                 self.observe_ids(),
                 statements.lock_shards.rows(client, &[&candidates, streamed, &start, &max_shards]),
                 statements.claim_state.row(client, &[]),
@@ -161,9 +165,10 @@ impl Session {
             )
             .await?;
             if self.validate_watermarks(&ids).await? {
-                break (locked, state, page);
+                break (durable, locked, state, page);
             }
         };
+        self.scan.watermarks.durable_through = durable.through;
         let shards: Vec<i16> = locked.iter().map(|row| row.try_get("shard")).collect::<Result<_, _>>()?;
         let mut requeued_shards: Vec<i16> = state.try_get("requeued_shards")?;
         requeued_shards.retain(|shard| shards.contains(shard));
@@ -173,6 +178,7 @@ impl Session {
             requeued_shards,
             rows: Vec::new(),
             prefetched: guess.zip(page),
+            durable,
             scans: Vec::new(),
             blocks: state.try_get::<_, bool>("any_blocked")?.then(Blocks::default),
             truncated: false,
@@ -183,7 +189,8 @@ impl Session {
 
 impl Claim<'_> {
     /// Reads about `max_rows` of the oldest pending rows, plus the rejected rows whose retry is due. Call it only once
-    /// per claim.
+    /// per claim. Rows that have committed since the claim began are left for the next one, because they may not be
+    /// durable yet.
     ///
     /// The rows are read in a separate statement after the shards are locked. In a snapshot from before the lock, rows
     /// could still appear pending although another publisher has just marked them as published.
@@ -214,13 +221,18 @@ impl Claim<'_> {
                     Some((guess, page)) if guess == query => page,
                     _ => query.run(&reader, watermarks.of(&shards)).await?,
                 };
-                let (rows, fitted) = reader.complete(page).await?;
+                let (mut rows, fitted) = reader.complete(page).await?;
                 let mut through = i64::MAX;
                 if !fitted || rows.len() as i64 == limit {
                     // Stop one id short of the last row, because an unfetched row may have the same id.
                     through = rows.last().map_or(0, |last| last.key.id - 1);
                     self.truncated = true;
                     fairness.record(&rows, self.shards.len());
+                }
+                if let Some(first) = rows.iter().find(|row| !self.durable.contains(row.key.id)) {
+                    through = through.min(first.key.id - 1);
+                    self.truncated |= self.durable.is_truncated();
+                    rows.retain(|row| self.durable.contains(row.key.id));
                 }
                 all_fitted &= fitted;
                 self.scans.push(Scan { shards, through });

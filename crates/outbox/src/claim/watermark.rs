@@ -85,7 +85,9 @@ pub(crate) struct Watermarks {
     /// The newest row that this session has seen. A newer row with the same id shows that the sequence was set back.
     pub(crate) newest: Option<RowKey>,
     by_shard: [i64; SHARDS as usize],
-    horizon: i64,
+    pub(super) horizon: i64,
+    /// The horizon at the last WAL flush. A crash can undo no row up to this id.
+    pub(super) durable_through: i64,
     horizon_candidate: Option<Candidate<i64>>,
     proved_sequence: Option<Sequence>,
     sequence_candidate: Option<Candidate<Sequence>>,
@@ -105,6 +107,7 @@ impl Default for Watermarks {
             newest: None,
             by_shard: [0; SHARDS as usize],
             horizon: 0,
+            durable_through: 0,
             horizon_candidate: None,
             proved_sequence: None,
             sequence_candidate: None,

@@ -11,6 +11,7 @@ use tokio_postgres::Client;
 
 const FETCH: &str = include_str!("../../sql/fetch_pending.sql");
 const POLL: &str = include_str!("../../sql/poll.sql");
+const FLUSH: &str = include_str!("../../sql/flush_wal.sql");
 const OBSERVE: &str = include_str!("../../sql/observe_ids.sql");
 const OLDEST: &str = include_str!("../../sql/oldest.sql");
 const MARK: &str = include_str!("../../sql/mark_published.sql");
@@ -43,7 +44,13 @@ async fn check_page_limits(client: &Client, state: &str) {
     client.batch_execute(&format!("prepare observe (bigint, timestamptz) as {observe}")).await.unwrap();
     let observe = pages(client, "execute observe (1, now())").await;
     assert!(observe <= POLL_PAGES, "observing the ids touches {observe} pages when {state}");
-    client.batch_execute("deallocate observe; deallocate poll; deallocate oldest; rollback").await.unwrap();
+    client.batch_execute(&format!("prepare flush (bigint, bigint) as {FLUSH}")).await.unwrap();
+    let flush = pages(client, &format!("execute flush ({}, 100)", watermark(client).await)).await;
+    assert!(flush <= POLL_PAGES, "listing 100 rows for the WAL flush touches {flush} pages when {state}");
+    client
+        .batch_execute("deallocate flush; deallocate observe; deallocate poll; deallocate oldest; rollback")
+        .await
+        .unwrap();
     assert!(pending <= POLL_PAGES, "the poll touches {pending} pages when {state}");
     assert!(oldest <= POLL_PAGES, "finding the oldest row touches {oldest} pages when {state}");
     let fetch = fetch_pages(client).await;

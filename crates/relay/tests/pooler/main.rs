@@ -195,7 +195,8 @@ async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a
     publish_reused_ids(&mut session, &database, 150, 200).await;
 }
 
-/// Ids are also reused when a backend crashes and crash recovery loses asynchronous commits.
+/// Ids are also reused when a backend crashes and crash recovery loses asynchronous commits. A claim makes
+/// pending rows durable, so the rows that are lost here were never pending.
 #[tokio::test]
 async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a_postgres_crash() {
     let server = Server::start().await;
@@ -203,8 +204,10 @@ async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a
     server.stop_wal_writer().await;
     let pooler = Pooler::start(&database).await;
     let mut session = pooled(&pooler, &database).await;
-    append(&database, 100).await;
-    publish_up_to_watermark(&mut session, &database, 100, 100).await;
+    let marked = "insert into outbox (aggregate_id, topic, payload, published_at)
+                  select 'a', 't', '{}', now() from generate_series(1, 100)";
+    database.execute(marked).await;
+    publish_up_to_watermark(&mut session, &database, 0, 100).await;
 
     server.kill_session().await;
     append(&database, 50).await;
