@@ -36,7 +36,8 @@ impl Relay {
     /// and retried.
     ///
     /// # Errors
-    /// Returns an error if the database URL or the options are invalid.
+    /// Returns an error if the database URL or the options are invalid, or if the relay has to stop while a key of a
+    /// compacted topic may still end on an old event.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         self.setup.source.url.parse::<database::ConnectionString>()?;
         self.upkeep.validate()?;
@@ -55,7 +56,8 @@ impl Relay {
     /// Publishes until no row is pending, and returns the number of events that it published.
     ///
     /// # Errors
-    /// Returns an error if the database URL or the options are invalid.
+    /// Returns an error if the database URL or the options are invalid, or if the relay has to stop while a key of a
+    /// compacted topic may still end on an old event.
     pub async fn drain(self) -> Result<usize, Error> {
         self.setup.source.url.parse::<database::ConnectionString>()?;
         Ok(relay::run_with_format(

@@ -8,6 +8,7 @@ pub use crate::{
     admin::parked::reroute,
     admin::retention::{Retained, retained},
     admin::status::{describe_pause, pause_reason},
+    admin::stored_repair::store_repair,
     append::{Appended, append_with_spans},
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},

@@ -67,7 +67,8 @@ impl SharedOptions {
 /// matching schemas, including those that are created later.
 ///
 /// # Errors
-/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
+/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting. Returns
+/// [`Error::LateCopies`] if a relay has to stop before it has repaired a compacted topic.
 pub async fn run_all(
     setups: Vec<Setup>,
     shared: SharedOptions,

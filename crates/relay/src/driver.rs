@@ -22,7 +22,6 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 /// Publishes one outbox until `shutdown`, or until it is drained in [`Mode::UntilDrained`]. In [`Mode::Forever`], this
 /// also updates its gauges, checks it for drift and maintains its partitions.
 pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Result<Report, Error> {
-    let is_forever = setup.mode == Mode::Forever;
     if let Some(connector) = &setup.connector
         && shutdown
             .run_until_cancelled(Box::pin(connector::await_takeover(&setup, connector)))
@@ -31,33 +30,46 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
     {
         return Ok(Report::default());
     }
+
+    let mut total = Report::default();
+    loop {
+        let report = run_tasks(&setup, &shutdown).await;
+        let may_have_requeued = Box::pin(late_copies::finish(&setup)).await?;
+        total.add(report?);
+        // Only a drain ends without a shutdown. It must also publish the rows that the repair has made pending.
+        if !may_have_requeued || shutdown.is_cancelled() {
+            return Ok(total);
+        }
+    }
+}
+
+/// Runs the publish mode and the outbox's background tasks, until the publish mode ends.
+async fn run_tasks(setup: &Config, shutdown: &CancellationToken) -> Result<Report, Error> {
+    let is_forever = setup.mode == Mode::Forever;
     let publish = async {
         let mut report = Report::default();
         let timer_errors = Repeats::default();
         // An error in the timers holds up no other event, but the outbox is not drained until they have fired.
         loop {
-            let fired = timers::run_once(&setup, &timer_errors);
+            let fired = timers::run_once(setup, &timer_errors);
             let is_last_round = is_forever || shutdown.run_until_cancelled(fired).await.unwrap_or(true);
             report.add(match &setup.connector {
-                Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await?,
-                None => follow_mode(&setup, &shutdown).await?,
+                Some(connector) => Box::pin(connector::run(setup, connector, shutdown)).await?,
+                None => follow_mode(setup, shutdown).await?,
             });
             if is_last_round {
                 return Ok(report);
             }
         }
     };
-    // Kafka fences an exactly-once publisher, and connector mode has no rows of the newest events.
-    let repairs_keys =
-        is_forever && setup.connector.is_none() && setup.source.delivery == Delivery::AtLeastOnce;
     tokio::select! {
         report = publish => report,
-        never = late_copies::repair(&setup), if repairs_keys => match never {},
-        never = gauges::record_status(&setup), if is_forever => match never {},
-        never = timers::run(&setup), if is_forever => match never {},
-        never = drift::watch(&setup), if is_forever => match never {},
-        never = gauges::scan_for_late_rows(&setup), if is_forever => match never {},
-        never = maintenance::in_slow_round(&setup), if is_forever && setup.shared.upkeep.enabled => match never {},
+        never = late_copies::repair(setup) => match never {},
+        never = gauges::record_status(setup), if is_forever => match never {},
+        never = timers::run(setup), if is_forever => match never {},
+        never = drift::watch(setup), if is_forever => match never {},
+        never = gauges::scan_for_late_rows(setup), if is_forever => match never {},
+        never = maintenance::in_slow_round(setup), if is_forever && setup.shared.upkeep.enabled => match never {},
     }
 }
 

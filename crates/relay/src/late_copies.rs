@@ -3,59 +3,113 @@
 //! A publisher that has lost its claim still sends its batch, possibly after another replica has sent newer events. The
 //! rows of such a batch are **suspects**. For each suspect's key, this module republishes the newest row. That row is
 //! then a suspect itself, because a newer event can overtake it.
+//!
+//! Suspects exist only in memory, so a relay must [`finish`] their repair before it stops.
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use outbox::{
     Decider, PendingRow, Selection,
-    internal::{RowTopics, newest_of_keys, topics_of},
+    internal::{RowTopics, newest_of_keys, store_repair, topics_of},
 };
-use tokio::{sync::watch, time::sleep};
+use runtime::UnsavedWork;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
-use crate::{Config, TurnError};
+use crate::{Config, Delivery, Error, TurnError};
 
 const MAX_SUSPECTS: usize = 100_000;
+/// After this many rounds, an unfinished repair logs a warning, and starts again together with any newer suspects.
 const MAX_ROUNDS: usize = 100;
 /// Long enough for a healthy publisher to send and mark a row.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
+/// The time limit of [`finish`]. It leaves room for a batch within a publisher's default `drain_grace_ms`.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(8);
+/// The part of [`FINISH_TIMEOUT`] in which Kafka can show that a topic needs no repair.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_WAIT: Duration = Duration::from_millis(200);
+const DECIDER: Decider<'static> = Decider {
+    who: "publisher",
+    why: "an old event may have followed the newest event of its key on a compacted topic",
+};
 
-pub(crate) type Suspects = watch::Sender<BTreeSet<i64>>;
+pub(crate) type Suspects = watch::Sender<SuspectRows>;
 
-/// A batch on its way to Kafka. Unless it is confirmed, its rows become suspects when it is dropped.
+/// The suspects that wait for their repair.
+#[derive(Default)]
+pub(crate) struct SuspectRows {
+    ids: BTreeSet<i64>,
+    topics: BTreeSet<String>,
+    unsaved: Option<UnsavedWork>,
+}
+
+/// A batch on its way to Kafka, or a repair in progress. Unless it is confirmed, its rows become suspects when it is
+/// dropped.
 pub(crate) struct Unconfirmed {
     ids: Vec<i64>,
+    /// With these, a relay whose database is down can still find that it has nothing to repair.
+    topics: BTreeSet<String>,
+    unsaved: Option<UnsavedWork>,
     suspects: Suspects,
 }
 
 impl Unconfirmed {
     pub(crate) fn new(setup: &Config, rows: &[PendingRow<'_>]) -> Self {
-        Self { ids: rows.iter().map(|row| row.id).collect(), suspects: setup.suspects.clone() }
+        // Kafka fences an exactly-once publisher, and connector mode has no rows of the newest events.
+        let repairs_keys = setup.connector.is_none() && setup.source.delivery == Delivery::AtLeastOnce;
+        let rows = if repairs_keys { rows } else { &[] };
+        let mut topics = BTreeSet::<&str>::new();
+        topics.extend(rows.iter().map(|row| row.topic));
+        Self {
+            ids: rows.iter().map(|row| row.id).collect(),
+            topics: topics.into_iter().map(str::to_owned).collect(),
+            unsaved: (!rows.is_empty()).then(UnsavedWork::register),
+            suspects: setup.suspects.clone(),
+        }
     }
 
-    /// Call this once the batch is known to have ended while this replica still held its lock.
+    /// Takes all suspects for a repair. They return if the repair is cancelled.
+    fn take_suspects(setup: &Config) -> Self {
+        let SuspectRows { ids, topics, unsaved } = setup.suspects.send_replace(SuspectRows::default());
+        Self { ids: Vec::from_iter(ids), topics, unsaved, suspects: setup.suspects.clone() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ids.is_empty()
+    }
+
+    /// Call this once the batch is known to have ended while this replica still held its lock, or needs no more repair.
     pub(crate) fn confirm(&mut self) {
         self.ids.clear();
+        self.unsaved = None;
     }
 }
 
 impl Drop for Unconfirmed {
     fn drop(&mut self) {
-        if !self.ids.is_empty() && self.suspects.borrow().len() < MAX_SUSPECTS {
-            self.suspects.send_modify(|suspects| suspects.extend(&self.ids));
+        if !self.ids.is_empty() && self.suspects.borrow().ids.len() < MAX_SUSPECTS {
+            self.suspects.send_modify(|suspects| {
+                suspects.ids.extend(&self.ids);
+                suspects.topics.append(&mut self.topics);
+                suspects.unsaved = self.unsaved.take();
+            });
         }
     }
 }
 
+/// Repairs the suspects' keys while the relay runs. It is safe to cancel.
 pub(crate) async fn repair(setup: &Config) -> Infallible {
     let source = &setup.source.name;
     let mut changes = setup.suspects.subscribe();
     loop {
-        let _never_closed = changes.wait_for(|suspects| !suspects.is_empty()).await.is_ok();
-        let mut suspects = Vec::from_iter(setup.suspects.send_replace(BTreeSet::new()));
+        let _never_closed = changes.wait_for(|suspects| !suspects.ids.is_empty()).await.is_ok();
+        let mut suspects = Unconfirmed::take_suspects(setup);
         for _ in 0..MAX_ROUNDS {
             sleep(SETTLE_WAIT).await;
-            match Box::pin(repair_once(setup, &suspects)).await {
-                Ok(remaining) => suspects = remaining,
+            match Box::pin(repair_once(setup, &suspects.ids)).await {
+                Ok(remaining) => suspects.ids = remaining,
                 Err(error) => {
                     tracing::debug!(source, error = telemetry::chain(&error), "failed to check old events")
                 }
@@ -71,6 +125,61 @@ pub(crate) async fn repair(setup: &Config) -> Infallible {
             );
         }
     }
+}
+
+/// Stores or completes the repair, after this replica has sent its last batch. Returns whether that may have made rows
+/// pending.
+pub(crate) async fn finish(setup: &Config) -> Result<bool, Error> {
+    let source = &setup.source.name;
+    let mut suspects = Unconfirmed::take_suspects(setup);
+    if suspects.is_empty() {
+        return Ok(false);
+    }
+
+    let attempts = async {
+        let compacted = possibly_compacted(setup, &suspects.topics).await;
+        if compacted.is_empty() {
+            return false;
+        }
+        tracing::warn!(source, "repairing keys before stopping, because {}", DECIDER.why);
+        while !suspects.is_empty() {
+            match finish_once(setup, &suspects.ids, &compacted).await {
+                Ok(remaining) => suspects.ids = remaining,
+                Err(error) => {
+                    tracing::debug!(source, error = telemetry::chain(&error), "failed to store the repair");
+                    sleep(RETRY_WAIT).await;
+                }
+            }
+        }
+        true
+    };
+    let finished = timeout(FINISH_TIMEOUT, attempts).await;
+    suspects.confirm();
+    finished.map_err(|_| Error::LateCopies(source.clone()))
+}
+
+/// Returns `topics` without those that Kafka reports as not compacted. A needless repair only causes duplicates.
+async fn possibly_compacted(setup: &Config, topics: &BTreeSet<String>) -> Vec<String> {
+    let mut remaining = Vec::from_iter(topics.iter().cloned());
+    let look_up = async {
+        for topic in topics {
+            if let Ok(false) = messaging::is_compacted(&setup.target.kafka, topic, LOOKUP_TIMEOUT).await {
+                remaining.retain(|other| other != topic);
+            }
+        }
+    };
+    let _kafka_may_be_down = timeout(LOOKUP_TIMEOUT, look_up).await;
+    remaining
+}
+
+/// Returns the suspects for the next round. Some remain only if another replica is the CDC leader, whose stream can
+/// overtake a republished row.
+async fn finish_once(setup: &Config, suspects: &[i64], compacted: &[String]) -> Result<Vec<i64>, TurnError> {
+    let session = setup.options.direct_session(&setup.source);
+    let mut borrowed = setup.database.maintenance.client(&session).await?;
+    let is_stored = store_repair(&mut borrowed.client, suspects, compacted, DECIDER).await?;
+    borrowed.give_back();
+    if is_stored { Ok(Vec::new()) } else { repair_once(setup, suspects).await }
 }
 
 /// Returns the suspects for the next round.
@@ -99,11 +208,10 @@ async fn repair_once(setup: &Config, suspects: &[i64]) -> Result<Vec<i64>, TurnE
     keys.retain(|newest| newest.id <= highest_id && !(newest.is_published && newest.id == newest.first_id));
     let ids: Vec<i64> = keys.iter().filter(|newest| newest.is_published).map(|newest| newest.id).collect();
     if !ids.is_empty() {
-        let why = "an old event may have followed the newest event of its key on a compacted topic";
-        tracing::warn!(source = setup.source.name, rows = ids.len(), "republishing, because {why}");
+        tracing::warn!(source = setup.source.name, rows = ids.len(), "republishing, because {}", DECIDER.why);
         let mut selection = Selection::default();
         selection.ids = Some(ids);
-        outbox::republish(&mut borrowed.client, &selection, Decider { who: "publisher", why }, false).await?;
+        outbox::republish(&mut borrowed.client, &selection, DECIDER, false).await?;
     }
     borrowed.give_back();
     Ok(keys.iter().map(|newest| if newest.is_published { newest.id } else { newest.first_id }).collect())

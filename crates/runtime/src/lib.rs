@@ -14,7 +14,7 @@ mod supervise;
 pub use compat::watch;
 pub use health::{AdminOptions, Health, poll_readiness, serve_admin};
 pub use probe::healthcheck;
-pub use shutdown::{shutdown_token, shutdown_within};
+pub use shutdown::{UnsavedWork, shutdown_token, shutdown_within};
 pub use supervise::{Error, Supervisor};
 
 /// Items that only Brew's own crates use. They can change in any release.

@@ -1,6 +1,10 @@
 //! Turns SIGTERM and SIGINT into one cancellation token, which all long-running tasks of the process share.
 
-use std::{thread, time::Duration};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
 
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -12,6 +16,28 @@ use tokio_util::sync::CancellationToken;
 /// A forced exit comes at most this long before the end of the grace period.
 const MAX_MARGIN: Duration = Duration::from_secs(1);
 const LOG_TIMEOUT: Duration = Duration::from_millis(50);
+
+static UNSAVED_WORK: AtomicUsize = AtomicUsize::new(0);
+
+/// Stands for work that no other process would retry. While a value exists, the forced exit of [`shutdown_within`] has
+/// status 1.
+#[derive(Debug)]
+pub struct UnsavedWork(());
+
+impl UnsavedWork {
+    /// Registers such work until the value is dropped.
+    #[must_use]
+    pub fn register() -> Self {
+        UNSAVED_WORK.fetch_add(1, Relaxed);
+        Self(())
+    }
+}
+
+impl Drop for UnsavedWork {
+    fn drop(&mut self) {
+        UNSAVED_WORK.fetch_sub(1, Relaxed);
+    }
+}
 
 /// Returns a token that is cancelled at the first SIGTERM or SIGINT.
 ///
@@ -29,7 +55,8 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
 
 /// Returns a token that is cancelled at the first SIGTERM or SIGINT, like [`shutdown_token`], and enforces a deadline.
 /// The signal starts the grace period `grace`. If the process is still running shortly before that period ends, it
-/// exits with status 0. The margin is one second or a fifth of `grace`, whichever is less.
+/// exits with status 0, or 1 if it has [`UnsavedWork`]. The margin is one second or a fifth of `grace`, whichever is
+/// less.
 ///
 /// The deadline is needed because the process can hang on an unreachable dependency while it drains, closes clients or
 /// flushes spans. Abandoning these steps is safe. Postgres rolls back open transactions. Outbox rows that are not yet
@@ -82,6 +109,11 @@ impl Signals {
 
         tokio::select! {
             () = deadline => {
+                if UNSAVED_WORK.load(Relaxed) > 0 {
+                    let message = "`drain_grace_ms` is running out; exiting with work that no other process will retry";
+                    try_log(move || tracing::error!("{message}")).await;
+                    std::process::exit(1);
+                }
                 let message = "`drain_grace_ms` is running out; exiting and leaving unfinished work to be retried";
                 try_log(move || tracing::warn!("{message}")).await;
                 std::process::exit(0);

@@ -14,3 +14,4 @@ pub(crate) mod rename;
 pub(crate) mod republish;
 pub(crate) mod retention;
 pub(crate) mod status;
+pub(crate) mod stored_repair;

@@ -194,6 +194,10 @@ impl Stream<'_> {
         let mut state = self.open(started).await?;
         let from = state.received_lsn;
         let exit = self.stream_changes(&leader, &mut state, stop).await;
+        // Without this query, every stop under load would repair the last batch.
+        if exit.is_ok() && !state.last_batch.is_empty() && leader.status().await.is_ok() {
+            state.last_batch.confirm();
+        }
         let StreamState { mut changes, producer, marker, .. } = state;
         let (marked, marker_result) = marker.close().await;
         changes.confirm(marked);

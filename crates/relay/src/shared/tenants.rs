@@ -32,7 +32,11 @@ pub(crate) async fn run(
         while let Some(ended) = relays.try_join_next() {
             let (schema, report): (String, Result<Report, Error>) = ended?;
             tenants.remove(&schema);
-            total.add(report?);
+            match report {
+                // This tenant's outbox was removed, which must not stop the other tenants.
+                Err(error @ Error::LateCopies(_)) => tracing::warn!(source, "{error}"),
+                report => total.add(report?),
+            }
         }
         let schemas = match listed {
             Ok(schemas) => schemas,
