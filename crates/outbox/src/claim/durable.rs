@@ -11,14 +11,19 @@
 //! A flush also covers every row up to the [horizon](super::watermark), because the writers of those rows had already
 //! ended. A backlog is therefore listed and flushed once, and not for each batch.
 
+use std::collections::BTreeSet;
+
 use futures::future::try_join3;
 use tokio_postgres::Error as DbError;
 
+use super::FetchedRow;
 use crate::Session;
 
 /// The most ids that one flush lists. This exceeds the largest default batch, so that an open writer, which holds the
 /// horizon back, does not shrink the batches.
 const MAX_IDS: i64 = 20_000;
+/// The most ids that a session remembers from earlier fetches.
+const MAX_FETCHED_IDS: usize = 100_000;
 
 /// The pending rows whose commits are known to be on disk.
 pub(super) struct Durable {
@@ -29,8 +34,23 @@ pub(super) struct Durable {
 }
 
 impl Durable {
-    pub(super) fn contains(&self, id: i64) -> bool {
-        id <= self.through || self.ids.binary_search(&id).is_ok()
+    /// Removes the rows that may not be durable, and returns the id of the first one.
+    ///
+    /// The backlog of a stuck shard can fill the list. `fetched` then keeps the ids that earlier claims have seen, which
+    /// this claim's flush has covered too, so that the other shards go on.
+    pub(super) fn filter(&self, rows: &mut Vec<FetchedRow>, fetched: &mut BTreeSet<i64>) -> Option<i64> {
+        let is_durable =
+            |id| id <= self.through || self.ids.binary_search(&id).is_ok() || fetched.contains(&id);
+        let removed = Vec::from_iter(rows.extract_if(.., |row| !is_durable(row.key.id)));
+
+        if !self.is_truncated() || fetched.len() > MAX_FETCHED_IDS {
+            fetched.clear();
+        }
+        if self.is_truncated() {
+            // A row must never count as durable without its predecessors, so the kept rows are remembered too.
+            fetched.extend(rows.iter().chain(&removed).map(|row| row.key.id));
+        }
+        removed.first().map(|row| row.key.id)
     }
 
     /// Whether the list has reached its limit, so that it may lack rows that were committed before the claim began.

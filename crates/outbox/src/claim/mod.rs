@@ -229,10 +229,9 @@ impl Claim<'_> {
                     self.truncated = true;
                     fairness.record(&rows, self.shards.len());
                 }
-                if let Some(first) = rows.iter().find(|row| !self.durable.contains(row.key.id)) {
-                    through = through.min(first.key.id - 1);
+                if let Some(first_removed) = self.durable.filter(&mut rows, &mut watermarks.fetched) {
+                    through = through.min(first_removed - 1);
                     self.truncated |= self.durable.is_truncated();
-                    rows.retain(|row| self.durable.contains(row.key.id));
                 }
                 all_fitted &= fitted;
                 self.scans.push(Scan { shards, through });

@@ -24,7 +24,10 @@
 //! `outbox.id` still has its default. The proof does not cover rows whose writer supplies its own id.
 //! [`crate::requeue_late_rows`] finds those rows.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use tokio_postgres::{Error as DbError, Row};
 
@@ -88,6 +91,8 @@ pub(crate) struct Watermarks {
     pub(super) horizon: i64,
     /// The horizon at the last WAL flush. A crash can undo no row up to this id.
     pub(super) durable_through: i64,
+    /// Ids of committed rows, which the next WAL flush covers although it may not list them.
+    pub(super) fetched: BTreeSet<i64>,
     horizon_candidate: Option<Candidate<i64>>,
     proved_sequence: Option<Sequence>,
     sequence_candidate: Option<Candidate<Sequence>>,
@@ -108,6 +113,7 @@ impl Default for Watermarks {
             by_shard: [0; SHARDS as usize],
             horizon: 0,
             durable_through: 0,
+            fetched: BTreeSet::new(),
             horizon_candidate: None,
             proved_sequence: None,
             sequence_candidate: None,

@@ -403,6 +403,23 @@ async fn row_that_commits_after_the_wal_flush_waits_for_the_next_claim() {
     assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["a"]);
 }
 
+/// The open writer holds the horizon back, so only the rows that a flush lists are known to be durable.
+#[tokio::test]
+async fn backlog_that_fills_the_flushs_list_does_not_stop_another_shard() {
+    let database = testkit::database(migrations("shop")).await;
+    let open = database.client().await;
+    open.batch_execute("begin; select outbox_append('open', 't', '{}')").await.unwrap();
+    let backlog = "insert into outbox (aggregate_id, topic, payload) select 'a', 't', '{}' from generate_series(1, 25000);
+                   select outbox_append('b', 't', '{}')";
+    database.execute(backlog).await;
+    let shard = [database.number("select shard::bigint from outbox where aggregate_id = 'b'").await as i16];
+    let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
+
+    settle_all(session.claim(&shard, 0, ALL).await.unwrap()).await;
+    let claim = session.claim(&shard, 0, ALL).await.unwrap();
+    assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["b"]);
+}
+
 /// The watermarks of two publishers have advanced past a parked row. After a redrive, both must find the row.
 #[tokio::test]
 async fn claims_find_a_redriven_row_that_is_below_the_watermark() {
