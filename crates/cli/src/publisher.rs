@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
-use cli_common::output::line;
+use cli_common::output::{line, note};
 use database::internal::url_from_environment;
 use local_dev::internal::{dev::Running, service_command};
 use operations::{
@@ -99,6 +99,8 @@ pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::R
 
     let is_change = name == "migrate" && options.iter().all(|option| option != "--sql");
     let prints_fixes = name == "doctor" && options.iter().all(|option| option != "--json");
+    let has = |flag: &str| options.iter().any(|option| option == flag);
+    let may_suggest_bridge = has("--adopt") && !has("--writers-lock-first");
     let selector = take_selector(&mut options);
     let mut selection = Selection::of(&selector.target.advisor());
     let mut source = None;
@@ -160,11 +162,16 @@ pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::R
         }
     }
 
-    if !prints_fixes || selection.options.is_empty() {
+    if !(prints_fixes || may_suggest_bridge) || selection.options.is_empty() {
         return Err(command.exec()).context("failed to start outbox-publisher");
     }
-    let output = command.stderr(Stdio::inherit()).output().context("failed to start outbox-publisher")?;
-    line(selection.insert_into(String::from_utf8_lossy(&output.stdout).trim_end()));
+
+    // Only the stream that has the advice is captured.
+    let command =
+        if prints_fixes { command.stderr(Stdio::inherit()) } else { command.stdout(Stdio::inherit()) };
+    let output = command.output().context("failed to start outbox-publisher")?;
+    selection.insert_into(&String::from_utf8_lossy(&output.stdout)).lines().for_each(line);
+    selection.insert_into(&String::from_utf8_lossy(&output.stderr)).lines().for_each(note);
     Ok(output.status.code().map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)))
 }
 
@@ -185,7 +192,7 @@ async fn refuse_shop_server(target: &Target) -> anyhow::Result<()> {
     bail!("DATABASE_URL names the shop's server; select one of its databases with --source")
 }
 
-/// What the commands in `doctor`'s fixes need in order to select the same database. The publisher cannot know that,
+/// What the commands in the publisher's advice need in order to select the same database. The publisher cannot know that,
 /// because it gets its database in variables.
 struct Selection {
     /// For `brewctl`.

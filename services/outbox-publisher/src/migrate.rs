@@ -35,6 +35,12 @@ const OWNS_INBOX: &str = "
                     where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
            or exists (select from pg_proc where oid = to_regproc('inbox_accept') and pg_has_role(proowner, 'usage'))";
 
+/// The bridge's mapping for a table that could be adopted.
+const SIX_COLUMNS: &str = "--key aggregate_id --topic topic --payload payload --id id \
+    --pending 'published_at is null' --order-by id --done 'published_at = now()'";
+const QUALIFIED_TABLE: &str =
+    "select format('%s.outbox', relnamespace::regnamespace) from pg_class where oid = 'outbox'::regclass";
+
 const ANY_TABLE: &str =
     "`outbox-publisher bridge` can publish from a table of any name and shape; see its --help";
 const SECOND_OUTBOX_FIX: &str = "To create a second outbox, omit --no-second-outbox, or \
@@ -59,8 +65,16 @@ pub struct MigrateOptions {
     ///
     /// First stop the program that has published this table until now. Writers can keep running, and are blocked for
     /// two seconds at most. If the command is interrupted, it can be run again.
+    ///
+    /// Without --writers-lock-first, this leaves the table alone, and prints a `bridge` command for it.
     #[arg(long)]
     pub adopt: bool,
+    /// With --adopt, confirm that every writer locks an aggregate, such as its row, before it inserts that aggregate's
+    /// event.
+    ///
+    /// Otherwise events can be published out of order. Hibernate, for example, inserts before it updates.
+    #[arg(long, requires = "adopt")]
+    pub writers_lock_first: bool,
     /// Also create the inbox tables, which a consumer needs.
     #[arg(long)]
     pub inbox: bool,
@@ -220,24 +234,31 @@ async fn migrate_source(
     let migrations =
         options.migrations(&outbox_name, client.query_typed_one(OWNS_INBOX, &[]).await?.try_get(0)?);
     if options.adopt {
-        let (found, verb) = match options.dry_run {
-            true => (outbox::adopt::inspect(&client).await?, "would adopt"),
-            false => (outbox::adopt::adopt(&client, &outbox_name).await?, "adopted"),
+        let found = match options.writers_lock_first && !options.dry_run {
+            true => outbox::adopt::adopt(&client, &outbox_name).await?,
+            false => outbox::adopt::inspect(&client).await?,
         };
+        let selection = bridge_selection(&client, settings, name, options).await?;
         match found {
             Table::Unsuitable(mut differences) => {
                 let guesses = internal::guesses(&mut client).await?;
-                differences.extend(guesses.iter().map(suggest));
+                differences.extend(guesses.iter().map(|guess| suggest(guess, &selection)));
                 differences.extend(guesses.is_empty().then(|| ANY_TABLE.to_owned()));
                 return Ok(Some(format!(
                     "the table outbox cannot be adopted:\n  {}",
                     differences.join("\n  ")
                 )));
             }
-            Table::Adoptable { rows, pending, .. } => print_line(format_args!(
-                "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as \
-                 outbox_before_adoption\n{name}: {ID_WARNING}"
-            )),
+            Table::Adoptable { .. } if !options.writers_lock_first => {
+                return Ok(Some(unconfirmed_adoption(&client, &selection).await?));
+            }
+            Table::Adoptable { rows, pending, .. } => {
+                let verb = if options.dry_run { "would adopt" } else { "adopted" };
+                print_line(format_args!(
+                    "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as \
+                     outbox_before_adoption\n{name}: {ID_WARNING}"
+                ));
+            }
             _ => print_line(format_args!("{name}: the outbox is already Brew's")),
         }
     }
@@ -336,15 +357,50 @@ pub(crate) async fn warn_of_hidden_tables(
     Ok(())
 }
 
+/// Returns the options with which `bridge` selects the source `name`, and gives Brew's outbox a schema and its name.
+/// Each option starts with a space.
+async fn bridge_selection(
+    client: &Client,
+    settings: &Settings,
+    name: &str,
+    options: &MigrateOptions,
+) -> Result<String, outbox::Error> {
+    let needs_schema = schema(&settings.sources[name]).is_none() || outbox::has_foreign_table(client).await?;
+    let flags = [
+        ("--source", (settings.sources.len() > 1).then_some(name)),
+        ("--schema", needs_schema.then_some("brew")),
+        ("--name", options.name.as_deref()),
+    ];
+    Ok(flags
+        .into_iter()
+        .filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_word(value?))))
+        .collect())
+}
+
+/// Explains why an adoptable table was left alone. A trigger on Brew's table could lock the aggregate for its writer,
+/// but two writers of two aggregates would then deadlock.
+async fn unconfirmed_adoption(client: &Client, selection: &str) -> Result<String, outbox::Error> {
+    let table: String = client.query_typed_one(QUALIFIED_TABLE, &[]).await?.try_get(0)?;
+    Ok(format!(
+        "the table outbox was not adopted, because that could reorder its events:\n  \
+         an adopted table is published in the order of its inserts, which is wrong if a writer inserts its event before \
+         it locks the aggregate, as Hibernate does\n  \
+         a bridge publishes in commit order; preview it with this command, then stop the old relay and omit --dry-run:\n    \
+         outbox-publisher bridge --table {} {SIX_COLUMNS}{selection} --dry-run\n  \
+         if every writer locks first, you can adopt the table instead, with --adopt --writers-lock-first",
+        shell_word(&table)
+    ))
+}
+
 /// Returns a message that suggests a `bridge` command, quoted for a POSIX shell.
-fn suggest(guess: &internal::Guess) -> String {
+fn suggest(guess: &internal::Guess, selection: &str) -> String {
     let unused = match guess.unused_columns.join(", ") {
         columns if columns.is_empty() => columns,
         columns => format!("the guess ignores {columns}; extend --pending if one of them excludes a row\n  "),
     };
     format!(
-        "{unused}a bridge can publish from a table of any shape; add ?schema=brew to the database URL, check these \
-         guessed values, and run:\n    outbox-publisher bridge {} --dry-run",
+        "{unused}a bridge can publish from a table of any shape; check these guessed values, and run:\n    \
+         outbox-publisher bridge {}{selection} --dry-run",
         guess.arguments.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" ")
     )
 }

@@ -8,10 +8,12 @@ mod tables;
 
 use std::path::PathBuf;
 
+use database::ConnectionString;
 use outbox::{
     bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample},
     internal::{Reinstalled, Remarks, connector::captured_tables, own_schema, reinstall, review_mapping},
 };
+use secrecy::ExposeSecret;
 
 use crate::{
     connector::{Refusal, options::Connector, router_options::RouterOptions},
@@ -37,6 +39,9 @@ pub struct BridgeOptions {
     /// The source whose database has the table. Needed only if the settings have several sources.
     #[arg(long)]
     source: Option<String>,
+    /// The schema of Brew's outbox, instead of the URL's ?schema=. The publisher's URL must name the same one.
+    #[arg(long)]
+    schema: Option<String>,
     /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
     #[arg(long)]
     name: Option<String>,
@@ -151,6 +156,7 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     settings.validate()?;
     let settings = settings.expand_patterns(outbox::shared::Schemas::All).await?;
     let (name, source) = select_source(&settings, options.source.as_deref())?;
+    let source = &with_schema(source, options.schema.as_deref())?;
     let file = options.debezium.clone();
     let read = tokio::task::spawn_blocking(move || file.as_deref().map(Connector::read).transpose());
     let connector = read.await.map_err(|error| Refusal(error.to_string()))??;
@@ -240,6 +246,11 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     parks_all.iter().for_each(|problem| print_line(format_args!("warning: {problem}")));
 
     print_installed(bridge.table(), &mapping, bridge.install(&mut client, &mapping).await?);
+    if let Some(schema) = &options.schema {
+        print_line(format_args!(
+            "the database URL of the publisher and of brewctl needs the parameter schema={schema}"
+        ));
+    }
     if let Some(connector) = &connector {
         handover::print_steps(
             &client,
@@ -292,6 +303,22 @@ fn select_source<'s>(
         None => sources.first_key_value().filter(|_| sources.len() == 1),
     };
     selected.ok_or_else(|| BridgeError::Source(sources.keys().cloned().collect::<Vec<_>>().join(", ")))
+}
+
+/// Returns `source` with `schema` in its URLs, if one is given.
+fn with_schema(source: &SourceSettings, schema: Option<&str>) -> Result<SourceSettings, outbox::Error> {
+    let mut source = source.clone();
+    let Some(schema) = schema else { return Ok(source) };
+
+    for url in [&mut source.url, &mut source.direct_url] {
+        if !url.expose_secret().is_empty() {
+            let changed = ConnectionString::with_schema(url.expose_secret(), schema);
+            *url = changed
+                .map_err(|_| outbox::Error::Invalid { field: "--schema", rule: "name a schema" })?
+                .into();
+        }
+    }
+    Ok(source)
 }
 
 fn print_samples(table: &str, samples: &[Sample]) {

@@ -42,7 +42,7 @@ pub(crate) const INSTALLATIONS: &[Installation] = &[
             sql "set role owner; create table outbox (id bigserial primary key, aggregate_id text, topic text,
                      payload jsonb, created_at timestamptz default now(), published_at timestamptz);
                  insert into outbox values (default, 'old', '$TOPIC', '0', '2020-01-01', '2020-01-01')"
-            as_owner outbox-publisher migrate --adopt --name "$NAME" --publisher-role publisher"#,
+            as_owner outbox-publisher migrate --adopt --writers-lock-first --name "$NAME" --publisher-role publisher"#,
         write: "insert into $SCHEMA.outbox (aggregate_id, topic, payload) values (':key', '$TOPIC', ':n')",
     },
     Installation {

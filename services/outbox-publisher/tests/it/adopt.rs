@@ -56,8 +56,11 @@ async fn adoption_keeps_a_million_rows_intact_while_writers_keep_inserting() {
     .await;
     let (client, stop) = (database.client().await, CancellationToken::new());
     let adopt = async {
-        let interrupted =
-            Service::start(PROGRAM, &["migrate", "--adopt"], &[("DATABASE_URL", &database.url)]);
+        let interrupted = Service::start(
+            PROGRAM,
+            &["migrate", "--adopt", "--writers-lock-first"],
+            &[("DATABASE_URL", &database.url)],
+        );
         until("a copied batch", async || {
             client.query_one("select from brew_adopt.outbox limit 1", &[]).await.ok()
         })
@@ -68,7 +71,7 @@ async fn adoption_keeps_a_million_rows_intact_while_writers_keep_inserting() {
         let changes =
             "update outbox set published_at = now() where id = 1000; delete from outbox where id = 2000";
         client.batch_execute(changes).await.unwrap();
-        run(&database.url, "migrate --adopt").await.unwrap();
+        run(&database.url, "migrate --adopt --writers-lock-first").await.unwrap();
         let new_rows = "
             select count(distinct aggregate_id) from outbox where id > (select max(id) from outbox_before_adoption)";
         until("writes to the new table", async || (database.number(new_rows).await == 3).then_some(())).await;
@@ -116,10 +119,13 @@ async fn adoption_of_an_unsuitable_table_fails_with_the_reason_and_creates_no_ta
     ] {
         let database = old_outbox("").await;
         assert!(
-            run(&database.url, "migrate --adopt --dry-run").await.unwrap().contains("would adopt 0 rows")
+            run(&database.url, "migrate --adopt --writers-lock-first --dry-run")
+                .await
+                .unwrap()
+                .contains("would adopt 0 rows")
         );
         database.client().await.batch_execute(change).await.unwrap();
-        let error = run(&database.url, "migrate --adopt").await.unwrap_err();
+        let error = run(&database.url, "migrate --adopt --writers-lock-first").await.unwrap_err();
         assert!(error.contains(difference), "{change}: {error}");
         assert_eq!(database.number("select count(*) from pg_class where relname = 'outbox_shard'").await, 0);
     }
@@ -137,7 +143,10 @@ async fn partition_maintenance_keeps_adopted_rows_until_an_operator_allows_their
          alter table outbox owner to {owner}"
     );
     client.batch_execute(&own).await.unwrap();
-    run(&format!("{}?user={owner}&password=p", database.url), "migrate --adopt").await.unwrap();
+    let url = format!("{}?user={owner}&password=p", database.url);
+    run(&url, "migrate --adopt --writers-lock-first").await.unwrap();
+    // A rollout that repeats the command needs no confirmation.
+    assert!(run(&url, "migrate --adopt").await.unwrap().contains("already Brew's"));
 
     let timeout = Duration::from_secs(10);
     let options = outbox::MaintenanceOptions {

@@ -115,8 +115,10 @@ async fn existing_writer_can_still_insert_without_new_grants_after_its_table_is_
     let old = format!("{OLD_TABLE} grant insert on outbox to {role}; grant usage on outbox_id_seq to {role}");
     owner.execute(&old).await;
     writer.execute(&hardened.insert()).await;
-    assert!(run(&owner.url, "migrate --adopt --dry-run").await.unwrap().contains("nextval"));
-    run(&owner.url, "migrate --adopt").await.unwrap();
+    assert!(
+        run(&owner.url, "migrate --adopt --writers-lock-first --dry-run").await.unwrap().contains("nextval")
+    );
+    run(&owner.url, "migrate --adopt --writers-lock-first").await.unwrap();
     writer.execute(&hardened.insert()).await;
     stage.drain_with(&hardened.as_owner()).await;
     assert_eq!(stage.assert_delivered().await.ids.len(), 2);

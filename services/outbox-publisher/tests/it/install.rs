@@ -179,8 +179,10 @@ async fn concurrent_migrations_that_adopt_a_table_all_succeed() {
     database
         .execute(&format!("{OLD_TABLE} insert into outbox values (default, 'a', 'orders', '{{}}')"))
         .await;
-    migrate_concurrently(&database, async || drop(run(&database.url, "migrate --adopt").await.unwrap()))
-        .await;
+    migrate_concurrently(&database, async || {
+        drop(run(&database.url, "migrate --adopt --writers-lock-first").await.unwrap())
+    })
+    .await;
 
     assert_eq!(database.number("select count(event_id) from outbox").await, 1);
 }

@@ -127,6 +127,6 @@ async fn migrate_can_adopt_a_table_that_replaced_the_brew_outbox() {
     let refusal = run(&database.url, "migrate --adopt").await.unwrap_err();
     let (_, fix) = refusal.split_once("run: ").expect(&refusal);
     database.execute(fix.lines().next().unwrap()).await;
-    run(&database.url, "migrate --adopt").await.unwrap();
+    run(&database.url, "migrate --adopt --writers-lock-first").await.unwrap();
     run(&database.url, "doctor").await.unwrap();
 }
