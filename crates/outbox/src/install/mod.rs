@@ -22,14 +22,14 @@ use tokio::time::Instant;
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use crate::{Error, admin::holders::lock_holders};
-use repair::{IS_FOREIGN_TABLE, repair_sql};
+use repair::{IS_FOREIGN_TABLE, repair_sql, require_repaired_sql};
 
 const RESTORE_SETTINGS: &str = "perform set_config('search_path', callers_path, true),
     set_config('lock_timeout', callers_lock_timeout, true);";
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
 
 /// Returns a script that applies `migrations` atomically. It creates `schema` if one is given. It also restores the
-/// parts of an installed outbox or inbox that another tool has removed or changed.
+/// parts of an installed outbox or inbox that another tool has removed or changed, and fails if it cannot.
 #[must_use]
 pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     script(migrations, &schema.map_or("null".to_owned(), quoted))
@@ -80,9 +80,10 @@ fn script(migrations: &[Migration], schema: &str) -> String {
     // it can compare definitions only in the current version.
     let body = format!(
         "\ndeclare\n    own_schema text := {schema};\n{prelude}{locks}loop\n{}\napplied_before := applied;\n{}\n\
-         exit when applied = applied_before;\nend loop;\n{RESTORE_SETTINGS}\nend\n",
+         exit when applied = applied_before;\nend loop;\n{}{RESTORE_SETTINGS}\nend\n",
         repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),
+        require_repaired_sql(migrations),
     );
     format!("do {};\n", quoted(&body))
 }

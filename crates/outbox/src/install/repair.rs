@@ -75,6 +75,16 @@ pub(super) fn repair_sql(wanted: &[Migration]) -> String {
     blocks.into_iter().flatten().collect()
 }
 
+/// Returns the PL/pgSQL blocks that fail on the drift that [`repair_sql`] cannot remove. They cover the same parts.
+pub(super) fn require_repaired_sql(wanted: &[Migration]) -> String {
+    let is_wanted = |name: &String| wanted.iter().any(|migration| migration.name == name);
+    [&OUTBOX, &INBOX]
+        .into_iter()
+        .filter(|part| part.migrations().iter().all(is_wanted))
+        .map(|part| include_str!("../../sql/require_repaired.sql").replace(":expected", &part.literal()))
+        .collect()
+}
+
 fn outbox_repair_sql(migrations: Vec<&Migration>) -> String {
     // The last line of the first migration is the statement that stores the outbox's name.
     let set_source = migrations.first().and_then(|first| first.up.lines().last()).unwrap_or_default();
