@@ -1,17 +1,14 @@
 //! The `--force` option of the commands that can send an old event after a newer one.
 
-use cli_common::output::note;
-
 #[derive(clap::Args)]
 pub(crate) struct Force {
-    /// Send old events to a compacted topic, although they replace the newest values of their keys.
+    /// Send old events to a topic that is or may be compacted, although they replace the newest values of their keys.
     #[arg(long)]
     force: bool,
 }
 
 impl Force {
-    /// Fails if `objection` returns one, unless the option is set. A check that fails only causes a warning, because
-    /// earlier releases needed no access to the topic's settings.
+    /// Fails if `objection` returns one, unless the option is set.
     pub(crate) async fn check(
         &self,
         objection: impl Future<Output = anyhow::Result<Option<String>>>,
@@ -19,13 +16,9 @@ impl Force {
         if self.force {
             return Ok(());
         }
-        match objection.await {
-            Ok(None) => {}
-            Ok(Some(why)) => anyhow::bail!("{why}; select the key's newer events too, or pass --force"),
-            Err(error) => {
-                note(format_args!("warning: on a compacted topic, old events replace newer ones: {error:#}"))
-            }
+        match objection.await? {
+            None => Ok(()),
+            Some(why) => anyhow::bail!("{why}; select the key's newer events too, or pass --force"),
         }
-        Ok(())
     }
 }

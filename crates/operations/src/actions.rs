@@ -154,7 +154,7 @@ pub async fn reroute(
         let Source::Outbox(database, ids) = source else { continue };
         let mut client = database.open().await?;
         let ids = Vec::from_iter(ids);
-        if let Some(why) = refusal(compaction::reroute_objection(&client, kafka, &ids, topic).await) {
+        if let Some(why) = refusal(compaction::reroute_objection(&client, kafka, &ids, topic).await?) {
             return Err(Error::Invalid(why));
         }
         for id in ids {
@@ -231,10 +231,9 @@ pub(crate) fn outcome(target: Target, effect: Result<String, &str>) -> Outcome {
     Outcome { target, changed: effect.is_ok(), effect: effect.unwrap_or_else(str::to_owned) }
 }
 
-/// A check that fails refuses nothing, because earlier releases did not need the DescribeConfigs ACL.
-fn refusal(objection: Result<Option<String>>) -> Option<String> {
-    let objection = objection.inspect_err(|error| tracing::warn!("{}", telemetry::chain(error))).ok()??;
-    Some(format!("Refused: {objection}. Select the key's newer events too, or run brewctl with --force."))
+fn refusal(objection: Option<String>) -> Option<String> {
+    objection
+        .map(|why| format!("Refused: {why}. Select the key's newer events too, or run brewctl with --force."))
 }
 
 async fn decide_rows(
@@ -312,7 +311,7 @@ async fn decide_dead_letters(
     let topic = queue.topic.clone();
     let target = |id: &String| Target::new(Kind::DeadLetter, &topic, id);
     if action == Action::Redrive
-        && let Some(why) = refusal(queue.objection(&entries).await)
+        && let Some(why) = refusal(queue.objection(&entries).await?)
     {
         return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }

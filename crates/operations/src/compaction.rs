@@ -5,23 +5,27 @@ use std::time::Duration;
 use messaging::KafkaOptions;
 use tokio_postgres::Client;
 
-use crate::{Result, error::Context};
+use crate::Result;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns why old events must not be sent to `topics`, or `None` if none of them is compacted.
-pub async fn objection(kafka: &KafkaOptions, topics: &[String]) -> Result<Option<String>> {
+/// Returns why old events must not be sent to `topics`, or `None` if Kafka confirms that none of them is compacted.
+pub async fn objection(kafka: &KafkaOptions, topics: &[String]) -> Option<String> {
+    let harm = "an old event would replace the newest value of its key for every later reader";
     for topic in topics {
-        let is_compacted = messaging::is_compacted(kafka, topic, TIMEOUT).await;
-        if is_compacted
-            .context(format!("cannot check whether {topic} is compacted, which needs DescribeConfigs"))?
-        {
-            return Ok(Some(format!(
-                "{topic} is compacted, so an old event would replace the newest value of its key for every later reader"
-            )));
+        match messaging::is_compacted(kafka, topic, TIMEOUT).await {
+            Ok(false) => {}
+            Ok(true) => return Some(format!("{topic} is compacted, so {harm}")),
+            Err(error) => {
+                return Some(format!(
+                    "{topic} may be compacted, and then {harm}. The check needs an existing topic and \
+                     DescribeConfigs, and has failed ({})",
+                    telemetry::chain(&error)
+                ));
+            }
         }
     }
-    Ok(None)
+    None
 }
 
 /// Returns why the failed rows `ids` must not be sent to `topic`. A row that blocks its aggregate is always its newest.
@@ -35,5 +39,5 @@ pub async fn reroute_objection(
     if client.query_one(all_block, &[&ids]).await?.try_get(0)? {
         return Ok(None);
     }
-    objection(kafka, &[topic.to_owned()]).await
+    Ok(objection(kafka, &[topic.to_owned()]).await)
 }

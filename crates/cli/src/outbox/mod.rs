@@ -283,7 +283,7 @@ impl OutboxSelector {
     async fn objection(&self, client: &Client, selection: &Selection) -> anyhow::Result<Option<String>> {
         match superseded_topics(client, selection).await?.as_slice() {
             [] => Ok(None),
-            topics => Ok(operations::internal::objection(&self.kafka().await?, topics).await?),
+            topics => Ok(operations::internal::objection(&self.kafka().await?, topics).await),
         }
     }
 
