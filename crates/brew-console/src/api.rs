@@ -1,6 +1,6 @@
 //! The JSON API under `/api/v1`. Its OpenAPI document is generated from the handlers and their doc comments.
 
-use axum::{Extension, Json, extract::Query, response::IntoResponse};
+use axum::{Extension, Json, extract::Query, http::StatusCode, response::IntoResponse};
 use operations::{Database, Pool, actions::Outcome, list};
 use serde::Serialize;
 use utoipa::{
@@ -73,6 +73,7 @@ pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
 /// List recent events, newest first. Only operators may call this endpoint.
 ///
 /// One page reads at most 100,000 rows of each outbox. It can be empty and still have a `next_cursor`.
+/// If an outbox cannot be read, the page names it in `problems`. A page without events is then an error.
 #[utoipa::path(get, path = "/api/v1/events", params(list::Query), responses(
     (status = 200, description = "One page", body = list::Page),
     (status = "default", description = "An error", body = Problem)))]
@@ -80,15 +81,33 @@ pub(crate) async fn list_events(
     console: App,
     Query(query): Query<list::Query>,
 ) -> problem::Result<Json<list::Page>> {
-    Ok(Json(list::list(&mut Pool::default(), &console.monitor.databases(), &query).await?))
+    let page = list::list(&mut Pool::default(), &console.monitor.databases(), &query).await?;
+    if page.events.is_empty() {
+        require_complete(&page.problems)?;
+    }
+    Ok(Json(page))
 }
 
 /// List parked rows, retrying rows, waiting events and dead letters. Only operators may call this endpoint.
+///
+/// If a source cannot be read, the result names it in `problems`. A result without failures is then an error.
 #[utoipa::path(get, path = "/api/v1/failures", params(Only), responses(
     (status = 200, description = "The failures", body = Failures),
     (status = "default", description = "An error", body = Problem)))]
 pub(crate) async fn list_failures(console: App, Query(only): Query<Only>) -> problem::Result<Json<Failures>> {
-    actions::list_failures(&console, &mut Pool::default(), &only.source).await.map(Json)
+    let found = actions::list_failures(&console, &mut Pool::default(), &only.source).await?;
+    if found.rows.is_empty() && found.waiting_events.is_empty() && found.dead_letters.is_empty() {
+        require_complete(&found.problems)?;
+    }
+    Ok(Json(found))
+}
+
+/// Fails if a source could not be read, because a script would take an empty result as proof that there is nothing.
+fn require_complete(problems: &[String]) -> problem::Result<()> {
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, problems.join("; "))),
+    }
 }
 
 /// Redrive, discard or republish events. Only operators may call this endpoint.
