@@ -223,7 +223,32 @@ async fn resolve(
             }
         }
     };
-    grouped.into_iter().map(resolve_one).collect()
+    let sources = grouped.into_iter().map(resolve_one).collect::<Result<Vec<Source>>>()?;
+
+    for source in &sources {
+        if let Source::Outbox(database, ids) = source {
+            refuse_reused_ids(database, ids, action).await?;
+        }
+    }
+    Ok(sources)
+}
+
+/// Fails if `action` would apply to a row whose id a newer row has too. A target has only the id, so the operator may
+/// have selected either row.
+async fn refuse_reused_ids(database: &Database, ids: &BTreeSet<i64>, action: Action) -> Result<()> {
+    let reused = "
+        select id from outbox older
+         where id = any ($1) and case when $2 then published_at is not null else parked_at is not null or held end
+           and exists (select from outbox newer where newer.id = older.id and newer.created_at > older.created_at)
+         limit 1";
+    let client = database.open().await?;
+    let ids = Vec::from_iter(ids);
+    let is_republish = action == Action::Republish;
+
+    match client.query_opt(reused, &[&ids, &is_republish]).await? {
+        Some(row) => Err(Error::Invalid(outbox::Error::AmbiguousId(row.try_get("id")?).to_string())),
+        None => Ok(()),
+    }
 }
 
 /// Builds a target's outcome. `effect` is `Ok` with the consequence, or `Err` with the reason why nothing changes.

@@ -36,9 +36,9 @@ mod wal;
 pub use admin::{
     control::{enable_binary, pause},
     explain::{Explanation, explain},
-    parked::{Action, Parked, decide, parked},
+    parked::{Action, Parked, RowSelector, decide, parked},
     rename::rename,
-    republish::{Selection, republish},
+    republish::{Selection, republish, require_unambiguous_ids},
     status::{Gauges, Status, denied_topics, gauges, has_pending_older_than, status},
 };
 pub use append::{NewEvent, append_already_locked};
@@ -116,6 +116,12 @@ pub enum Error {
     /// waiting for a retry. The row is pending, is published or does not exist.
     #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
     NotParked(i64),
+    /// An operator has selected a row by an id that another row has too.
+    #[error(
+        "several rows have the id {0}, because the outbox's sequence was set back; `brewctl outbox` can select one \
+         with --key, and `republish` also with --since and --until"
+    )]
+    AmbiguousId(i64),
     /// The event is too large for the outbox.
     #[error("payload of {bytes} bytes is over the limit of {limit}")]
     TooLarge {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use ::outbox::{Action, Parked, internal::shell_word};
+use ::outbox::{Action, Parked, RowSelector, internal::shell_word};
 use anyhow::Context;
 use clap::Args;
 use cli_common::output::{line, note, printable, table};
@@ -120,20 +120,21 @@ pub(super) async fn decide(
         decision.attribution.require_reason(decision.dry_run)?;
     }
     let mut client = decision.selector.open_to_change().await?;
-    let ids = selected_ids(&client, action, &decision).await?;
+    let rows = selected_rows(&client, action, &decision).await?;
     if let Some(force) = force {
         let mut selection = ::outbox::Selection::default();
-        selection.ids = Some(ids.clone());
+        selection.ids = Some(rows.iter().map(|row| row.id).collect());
         force.check(decision.selector.objection(&client, &selection)).await?;
     }
 
     let mut has_warned = false;
-    for id in ids {
-        match decide_one(&mut client, action, id, &decision).await {
+    for selected in rows {
+        match decide_one(&mut client, action, selected, &decision).await {
             // The row was published after `--all` or `--key` selected it, so skip it.
             Err(::outbox::Error::NotParked(_)) if decision.outbox_id.is_empty() => {}
             decided => {
-                let row = decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?;
+                let row =
+                    decided.with_context(|| format!("failed to {} row {}", action.as_str(), selected.id))?;
                 if action == Action::Redrive && row.parked && row.behind == 0 && !has_warned {
                     note(
                         "  a redriven row arrives out of order if later events of its aggregate were published",
@@ -148,61 +149,64 @@ pub(super) async fn decide(
 
 pub(super) async fn reroute(decision: Decision, topic: &str, force: Force) -> anyhow::Result<ExitCode> {
     let mut client = decision.selector.open_to_change().await?;
-    let ids = selected_ids(&client, Action::Redrive, &decision).await?;
+    let rows = selected_rows(&client, Action::Redrive, &decision).await?;
+    let ids = Vec::from_iter(rows.iter().map(|row| row.id));
     let Decision { selector, attribution, dry_run, .. } = decision;
 
     force
         .check(async { Ok(reroute_objection(&client, &selector.kafka().await?, &ids, topic).await?) })
         .await?;
-    for id in ids {
-        let row = ::outbox::internal::reroute(&mut client, topic, id, attribution.decider(), dry_run).await?;
+    for selected in rows {
+        let row =
+            ::outbox::internal::reroute(&mut client, topic, selected, attribution.decider(), dry_run).await?;
         let would = if dry_run { "would " } else { "" };
-        line(printable(&format!("{would}redrive row {id} of {} to {topic}", row.aggregate_id)));
+        line(printable(&format!("{would}redrive row {} of {} to {topic}", row.outbox_id, row.aggregate_id)));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the ids of the selected rows to which `action` applies. The ids are collected before any row is changed, so
+/// Returns the selected rows to which `action` applies. They are collected before any row is changed, so
 /// that `--all` affects only failures that the operator could have seen. For example, discarding a row unblocks the
 /// next row of its aggregate. If that row fails too, the same command must not discard it.
-async fn selected_ids(
+async fn selected_rows(
     client: &Client,
     action: Action,
     decision: &Decision,
-) -> Result<Vec<i64>, ::outbox::Error> {
+) -> Result<Vec<RowSelector>, ::outbox::Error> {
     if !decision.outbox_id.is_empty() {
-        return Ok(decision.outbox_id.clone());
+        return Ok(decision.outbox_id.iter().copied().map(RowSelector::from).collect());
     }
 
     let is_selected = |row: &&Parked| decision.all || decision.key.contains(&row.aggregate_id);
     let applies = |row: &&Parked| row.parked || action != Action::SkipHead;
-    let mut ids = Vec::new();
+    let mut rows = Vec::new();
     let mut after = i64::MIN;
     loop {
         let found = ::outbox::parked(client, after, LIMIT).await?;
         let Some(last) = found.last() else { break };
         after = last.outbox_id;
-        ids.extend(found.iter().filter(is_selected).filter(applies).map(|row| row.outbox_id));
+        rows.extend(found.iter().filter(is_selected).filter(applies).map(RowSelector::from));
     }
 
-    if ids.is_empty() {
+    if rows.is_empty() {
         note("no failed events match");
     }
-    Ok(ids)
+    Ok(rows)
 }
 
 async fn decide_one(
     client: &mut Client,
     action: Action,
-    id: i64,
+    selected: RowSelector,
     decision: &Decision,
 ) -> Result<Parked, ::outbox::Error> {
     let decider = decision.attribution.decider();
-    let row = ::outbox::decide(client, action, id, decider, decision.dry_run).await?;
+    let row = ::outbox::decide(client, action, selected, decider, decision.dry_run).await?;
     line(format_args!(
-        "{}{} row {id} of {}, {} row(s) behind it",
+        "{}{} row {} of {}, {} row(s) behind it",
         if decision.dry_run { "would " } else { "" },
         action.as_str(),
+        row.outbox_id,
         printable(&row.aggregate_id),
         row.behind
     ));

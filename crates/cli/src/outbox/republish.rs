@@ -54,6 +54,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if is_spill(&client).await? {
         cli_common::output::note(NO_STORED_ROWS);
     }
+    ::outbox::require_unambiguous_ids(&client, &selection).await?;
     args.force.check(args.selector.objection(&client, &selection)).await?;
     let rows = ::outbox::republish(&mut client, &selection, args.attribution.decider(), args.dry_run).await?;
     line(format_args!("{} {rows} row(s)", if args.dry_run { "would republish" } else { "republishing" }));

@@ -3,6 +3,7 @@
 //! Applying a decision locks the row's shard, so that no publisher can be sending the row at the same time.
 
 use database::Decider;
+use time::OffsetDateTime;
 use tokio_postgres::{Client, Row, Transaction};
 
 use super::audit::record_decision;
@@ -15,6 +16,8 @@ const PARKED: &str = include_str!("../../sql/parked.sql");
 pub struct Parked {
     /// The row's id.
     pub outbox_id: i64,
+    /// When the row was created. It tells two rows with the same id apart.
+    pub created_at: OffsetDateTime,
     /// The id of the event's aggregate.
     pub aggregate_id: String,
     /// The destination topic.
@@ -34,6 +37,27 @@ pub struct Parked {
     /// The number of later rows of the same aggregate that wait behind this row. Rows that no publisher has fetched yet
     /// are not counted.
     pub behind: i64,
+}
+
+/// Selects a row that cannot be sent, either by its id or as a listed [`Parked`] row. Only the latter is unambiguous
+/// after `outbox_id_seq` was set back.
+#[derive(Debug, Clone, Copy)]
+pub struct RowSelector {
+    /// The row's id.
+    pub id: i64,
+    created_at: Option<OffsetDateTime>,
+}
+
+impl From<i64> for RowSelector {
+    fn from(id: i64) -> Self {
+        Self { id, created_at: None }
+    }
+}
+
+impl From<&Parked> for RowSelector {
+    fn from(row: &Parked) -> Self {
+        Self { id: row.outbox_id, created_at: Some(row.created_at) }
+    }
 }
 
 /// An operator's decision about a row that cannot be sent.
@@ -70,6 +94,7 @@ impl RejectedRow {
     fn from_row(row: &Row) -> Result<Self, Error> {
         let summary = Parked {
             outbox_id: row.try_get("id")?,
+            created_at: row.try_get("created_at")?,
             aggregate_id: row.try_get("aggregate_id")?,
             topic: row.try_get("topic")?,
             event_type: row.try_get("event_type")?,
@@ -92,48 +117,47 @@ pub async fn parked(client: &Client, after: i64, limit: i64) -> Result<Vec<Parke
     rows.iter().map(|row| Ok(RejectedRow::from_row(row)?.summary)).collect()
 }
 
-/// Applies `action` to row `outbox_id`, and returns the row's previous state. With `dry_run`, the change is rolled
+/// Applies `action` to `row`, and returns the row's previous state. With `dry_run`, the change is rolled
 /// back. Waits at most ten seconds for the publisher that holds the row's shard.
 ///
 /// # Errors
-/// Returns [`Error::NotParked`] if the action does not apply to the row. Also returns an error if a statement fails.
-/// Nothing has changed in either case.
+/// Returns [`Error::NotParked`] if the action does not apply to the row, and [`Error::AmbiguousId`] if several failed
+/// rows match. Also returns an error if a statement fails. After an error, nothing has changed.
 pub async fn decide(
     client: &mut Client,
     action: Action,
-    outbox_id: i64,
+    row: impl Into<RowSelector>,
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Parked, Error> {
-    apply(client, action, None, outbox_id, decider, dry_run).await
+    apply(client, action, None, row.into(), decider, dry_run).await
 }
 
-/// Redrives the row `outbox_id` to another topic. The audit trail records both topics.
+/// Redrives `row` to another topic. The audit trail records both topics.
 pub async fn reroute(
     client: &mut Client,
     topic: &str,
-    outbox_id: i64,
+    row: impl Into<RowSelector>,
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Parked, Error> {
     if !events::topic::is_name(topic) {
         return Err(Error::Invalid { field: "topic", rule: "be a valid Kafka topic name" });
     }
-    apply(client, Action::Redrive, Some(topic), outbox_id, decider, dry_run).await
+    apply(client, Action::Redrive, Some(topic), row.into(), decider, dry_run).await
 }
 
 async fn apply(
     client: &mut Client,
     action: Action,
     new_topic: Option<&str>,
-    outbox_id: i64,
+    row: RowSelector,
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Parked, Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'").await?;
-    let RejectedRow { summary, key, blocks_aggregate } =
-        lock_and_read(&tx, outbox_id).await?.ok_or(Error::NotParked(outbox_id))?;
+    let RejectedRow { summary, key, blocks_aggregate } = lock_and_read(&tx, row).await?;
     let mut why = decider.why.to_owned();
     if let Some(topic) = new_topic {
         if summary.topic == "(unmapped)" {
@@ -159,7 +183,7 @@ async fn apply(
                  where aggregate_id = $1 and outbox_id = $2";
             tx.execute(retry_now, &[&summary.aggregate_id, &key.id]).await?;
         }
-        Action::SkipHead if !summary.parked => return Err(Error::NotParked(outbox_id)),
+        Action::SkipHead if !summary.parked => return Err(Error::NotParked(row.id)),
         Action::SkipHead => {}
         Action::Discard => {
             let discard = "update outbox set discarded_at = clock_timestamp(), parked_at = null, held = false
@@ -184,14 +208,23 @@ async fn apply(
 }
 
 /// Locks the row's shard, and then reads the row.
-async fn lock_and_read(tx: &Transaction<'_>, outbox_id: i64) -> Result<Option<RejectedRow>, Error> {
+async fn lock_and_read(
+    tx: &Transaction<'_>,
+    RowSelector { id, created_at }: RowSelector,
+) -> Result<RejectedRow, Error> {
     let lock = "select s.shard from outbox o join outbox_shard s using (shard) where o.id = $1
                  order by s.shard for update of s";
-    if tx.query(lock, &[&outbox_id]).await?.is_empty() {
-        return Ok(None);
+    if tx.query(lock, &[&id]).await?.is_empty() {
+        return Err(Error::NotParked(id));
     }
     // Read the row in a separate statement, which gets a new snapshot. That snapshot includes the changes of the
     // transaction that last held the shard's lock.
-    let row = tx.query_opt(PARKED, &[&outbox_id, &outbox_id, &1_i64]).await?;
-    row.as_ref().map(RejectedRow::from_row).transpose()
+    let rows = tx.query(PARKED, &[&id, &id, &i64::MAX]).await?;
+    let mut found = rows.iter().map(RejectedRow::from_row).collect::<Result<Vec<_>, _>>()?;
+    found.retain(|row| created_at.is_none_or(|wanted| wanted == row.key.created_at));
+
+    if found.len() > 1 {
+        return Err(Error::AmbiguousId(id));
+    }
+    found.pop().ok_or(Error::NotParked(id))
 }

@@ -30,6 +30,19 @@ const COUNT: &str = "
        and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)
        and ($5::bigint[] is null or id = any ($5))";
 
+/// Checks that each of the selection's ids matches only one row. To select two rows that share an id, list it twice.
+///
+/// # Errors
+/// Returns [`Error::AmbiguousId`] if an id matches more rows, or an error if the query fails.
+pub async fn require_unambiguous_ids(client: &Client, selection: &Selection) -> Result<(), Error> {
+    let Selection { topic, aggregate_id, since, until, ids: Some(ids) } = selection else { return Ok(()) };
+    let sql = include_str!("../../sql/ambiguous_id.sql");
+    match client.query_opt(sql, &[topic, aggregate_id, since, until, ids]).await? {
+        Some(row) => Err(Error::AmbiguousId(row.try_get("id")?)),
+        None => Ok(()),
+    }
+}
+
 /// Resets the selected rows to pending and returns their number. With `dry_run`, only counts them.
 ///
 /// The rows keep their ids, so consumers skip the events that they have already applied. Publishers wait while this
