@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use time::{Date, Duration, OffsetDateTime};
-use tokio_postgres::{Client, Error as DbError};
+use tokio_postgres::{Client, Error as DbError, Transaction};
 
 use super::{
     DEFAULT_PARTITION, UNSETTLED, begin_with_timeouts, clock, contention, daily_partitions,
@@ -19,6 +19,8 @@ const MAX_ROWS_UNDER_LOCK: i64 = 20_000;
 const CHUNK_ROWS: i64 = 5_000;
 /// Writers add rows during a move and its vacuum. Each further pass has less to do, and so leaves fewer of them.
 const MAX_PASSES: usize = 5;
+/// An attach rewrites an empty default partition that is larger than this, instead of scanning it for each day.
+const MAX_SCANNED_BYTES: i64 = 4 << 20;
 
 /// The comment on an unattached table while it may have rows. Any role can read it, unlike the table.
 const HAS_ROWS: &str = "Partition maintenance is moving rows of the outbox to this table.";
@@ -308,11 +310,7 @@ async fn attach(client: &mut Client, run: &mut Run, days: &BTreeSet<Date>) -> Re
         );
         moved += tx.execute(&move_rest, &[&from, &to]).await?;
     }
-    // Attaching scans the whole default partition for rows of the new range, including the pages of deleted rows.
-    // Truncating an empty default partition removes those pages.
-    if !tx.query_one("select exists (select from outbox_default)", &[]).await?.try_get::<_, bool>(0)? {
-        tx.batch_execute("truncate outbox_default").await?;
-    }
+    remove_empty_pages(&tx).await?;
     for day in days {
         let (table, (from, to)) = (partition_name(*day), day_range(*day));
         tx.batch_execute(&format!(
@@ -327,6 +325,25 @@ async fn attach(client: &mut Client, run: &mut Run, days: &BTreeSet<Date>) -> Re
     run.report.made.extend(days.iter().copied().map(partition_name));
     run.report.moved += moved;
     Ok(())
+}
+
+/// Shrinks an empty default partition, because attaching a table scans all its pages for rows of the new range.
+///
+/// `TRUNCATE` would also empty it for older snapshots, so a dump that has just started would lack the moved rows.
+/// `CLUSTER` keeps the deleted rows that a snapshot can still see. It finds them through the primary key, and does not
+/// read the empty pages.
+async fn remove_empty_pages(tx: &Transaction<'_>) -> Result<(), DbError> {
+    let primary_key = "
+        select quote_ident(relname) as name from pg_index join pg_class on oid = indexrelid
+         where indrelid = 'outbox_default'::regclass and indisprimary
+           and pg_relation_size(indrelid) > $1 and not exists (select from outbox_default)";
+    let Some(index) = tx.query_opt(primary_key, &[&MAX_SCANNED_BYTES]).await? else { return Ok(()) };
+
+    let index: &str = index.try_get("name")?;
+    tx.batch_execute(&format!(
+        "cluster outbox_default using {index}; alter table outbox_default set without cluster"
+    ))
+    .await
 }
 
 /// Returns the start of `day` and the start of the next day, in UTC.

@@ -144,12 +144,18 @@ async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_
     assert_no_row_lost(&database, 21_000).await;
     drop(claim);
     drop(session);
+    let file = "select pg_relation_filenode('outbox_default')::bigint";
+    let large_file = database.number(file).await;
     // Use a long lock timeout, because autovacuum may hold a lock on the table.
     let third =
         maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }).await.unwrap();
     assert_eq!((third.made.len(), third.moved, third.left), (5, 21_000, vec![]));
-    let bytes = "select pg_relation_size('outbox_default')";
-    assert_eq!(database.number(bytes).await, 0, "the default partition has no empty pages left to scan");
+    // Its new size depends on which deleted rows the server's other transactions can still see.
+    assert_ne!(
+        database.number(file).await,
+        large_file,
+        "the default partition is rewritten without its empty pages"
+    );
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 2334);
     assert_no_row_lost(&database, 21_000).await;
 }
