@@ -338,12 +338,12 @@ def chart_jobs() -> Iterator[str]:
         for name, _, spec in pods(objects)
     }
     if mounted != {
-        "Job test-brew-migrate": ["brew-owner"],
-        "Job test-brew-inbox-app": ["handler-token", "brew-owner"],
-        "Job test-brew-topics": ["kafka-admin"],
-        "Deployment test-publisher": ["brew-publisher"],
-        "Deployment test-rcv-app": ["brew-receiver", "handler-token"],
-        "Deployment test-console": ["brew-operator"],
+        "Job test-brew-migrate": ["postgres-ca", "brew-owner"],
+        "Job test-brew-inbox-app": ["postgres-ca", "handler-token", "brew-owner"],
+        "Job test-brew-topics": ["postgres-ca", "kafka-admin"],
+        "Deployment test-publisher": ["postgres-ca", "brew-publisher"],
+        "Deployment test-rcv-app": ["postgres-ca", "brew-receiver", "handler-token"],
+        "Deployment test-console": ["postgres-ca", "brew-operator"],
     }:
         yield f"the workloads mount the wrong Secrets: {mounted}"
 

@@ -51,6 +51,8 @@ def create_database(namespace: Namespace) -> dict[str, str]:
         "REGISTRY": "registry.test/brew",
         "VERSION": "1",
         "KAFKA_BROKERS": "brew-kafka:9092,brew-kafka:9092",
+        # This Postgres has no TLS, so the pods only mount the CA's Secret.
+        "DATABASE_CA": os.devnull,
         "DATABASE": "brew-postgres:5432/app?sslmode=disable",
         "ADMIN_URL": f"postgres://admin:{password}@127.0.0.1/app",
     }

@@ -17,12 +17,16 @@ spec:
       labels: { app: app }
     spec:
       automountServiceAccountToken: false
+      volumes:
+        - { name: postgres-ca, secret: { secretName: postgres-ca } }
       containers:
         - name: app
           image: IMAGE
           env:
             - { name: DATABASE_URL, valueFrom: { secretKeyRef: { name: app, key: url } } }
             - { name: BREW__HANDLER__TOKEN, valueFrom: { secretKeyRef: { name: handler-token, key: token } } }
+          volumeMounts:
+            - { name: postgres-ca, mountPath: /etc/brew/postgres-ca, readOnly: true }
           readinessProbe: { tcpSocket: { port: 8000 }, periodSeconds: 2 }
           resources:
             requests: { cpu: 50m, memory: 64Mi }

@@ -5,6 +5,9 @@ sources:
     migrationSecret: brew-owner
     consoleSecret: brew-operator
 
+# The database's CA. The URLs name it as /etc/brew/postgres-ca/ca.crt.
+secrets: [postgres-ca]
+
 migration:
   args: [--publisher-role=brew_outbox, --app-role=app]
 

@@ -78,6 +78,7 @@ class Site:
 
         terminal.environment |= {
             "KAFKA_BROKERS": os.environ["BREW_TEST_KAFKA"],
+            "DATABASE_CA": os.devnull,
             "DATABASE": f"{HOST}:{server.port}/app?sslmode=disable",
             "ADMIN_URL": f"postgres://admin:{password}@{HOST}:{server.port}/app",
             "BREW__ADMIN__ADDRESS": f"{HOST}:0",
