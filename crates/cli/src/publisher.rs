@@ -192,8 +192,8 @@ async fn refuse_shop_server(target: &Target) -> anyhow::Result<()> {
     bail!("DATABASE_URL names the shop's server; select one of its databases with --source")
 }
 
-/// What the commands in the publisher's advice need in order to select the same database. The publisher cannot know that,
-/// because it gets its database in variables.
+/// What the commands in the publisher's advice need in order to select the same database. The publisher cannot know
+/// that, because it gets its database in variables.
 struct Selection {
     /// For `brewctl`.
     options: String,

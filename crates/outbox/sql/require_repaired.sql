@@ -6,8 +6,8 @@ declare
     expected constant text := :expected;
     differences text;
 begin
-    execute format('select string_agg(concat_ws('' '', kind, name, change), '', '') from (%s) drift where repair is null',
-                   compare_sql)
+    execute format('select string_agg(concat_ws('' '', kind, name, change), '', '')
+                      from (%s) drift where repair is null', compare_sql)
        into differences using expected, applied;
     if differences is not null then
         raise exception 'nothing was migrated, because %; undo the change, or restore the table from a backup',

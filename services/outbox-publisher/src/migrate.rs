@@ -383,9 +383,10 @@ async fn unconfirmed_adoption(client: &Client, selection: &str) -> Result<String
     let table: String = client.query_typed_one(QUALIFIED_TABLE, &[]).await?.try_get(0)?;
     Ok(format!(
         "the table outbox was not adopted, because that could reorder its events:\n  \
-         an adopted table is published in the order of its inserts, which is wrong if a writer inserts its event before \
-         it locks the aggregate, as Hibernate does\n  \
-         a bridge publishes in commit order; preview it with this command, then stop the old relay and omit --dry-run:\n    \
+         an adopted table is published in the order of its inserts, which is wrong if a writer inserts its event \
+         before it locks the aggregate, as Hibernate does\n  \
+         a bridge publishes in commit order; preview it with this command, then stop the old relay and omit \
+         --dry-run:\n    \
          outbox-publisher bridge --table {} {SIX_COLUMNS}{selection} --dry-run\n  \
          if every writer locks first, you can adopt the table instead, with --adopt --writers-lock-first",
         shell_word(&table)
