@@ -8,10 +8,9 @@ select consumer, consumer_group, topics, id_header, ignored_types, delay_ms, pro
        date_part('epoch', now() - coalesce(checked_until, registered_at)) as age_seconds,
        array(select format('%s/%s, from offset %s: %s', topic, partition, gap_start, gap) from inbox_cursors c
               where c.consumer = w.consumer and gap is not null order by topic, partition) as gaps,
-       missing.events as missing,
-       date_part('epoch', now() - missing.oldest) as missing_seconds
+       missing.events as missing
   from inbox_watches w,
-       lateral (select count(*) as events, min(found_at) as oldest from inbox_missing m
+       lateral (select count(*) as events from inbox_missing m
                  where m.consumer = w.consumer and :is_missing) missing
  where $1::text is null or consumer = $1
  order by consumer

@@ -59,8 +59,6 @@ pub struct Watch {
     pub registration: Registration,
     /// The number of skipped events that are neither applied nor discarded.
     pub missing: usize,
-    /// The time since the oldest of them was found.
-    pub missing_for: Duration,
     /// Describes the records that could not be judged, until an operator accepts them.
     pub gaps: Vec<String>,
     /// Whether the check waits for records from before the registration, which the group may never read.
@@ -139,7 +137,6 @@ impl Watch {
         Ok(Self {
             registration,
             missing: row.try_get::<_, i64>("missing")? as usize,
-            missing_for: duration("missing_seconds")?,
             gaps: row.try_get("gaps")?,
             has_unread_start: row.try_get("has_unread_start")?,
             problem: row.try_get("problem")?,

@@ -16,7 +16,7 @@ pub use crate::{
     processing::{count_retry, report_gaps, report_stuck_keys, start_span, trace_id_of},
     producer::extra_clients,
     reader::{PEEK_PROBLEM, peek},
-    redrive::{Redrive, redrive_to},
+    redrive::{Redrive, redrive_to, renew},
     retention::{TopicSettings, topic_settings},
     survey::{GroupOffset, PartitionLog, TopicPartition},
     topic_creator::validate_creation,

@@ -1,4 +1,5 @@
 //! Reads dead letters and redrives them. A redrive sends the failed records back to their original topics.
+//! A renewal appends a dead letter to its own topic again.
 
 use std::time::Duration;
 
@@ -59,6 +60,12 @@ impl DeadLetter {
         &self.received.headers[..self.received.headers.len().saturating_sub(ADDED_HEADERS.len())]
     }
 
+    /// Rebuilds the dead letter itself byte for byte, for its own partition.
+    fn copy(&self, omissions: &Omissions) -> Record<'_> {
+        let Received { topic, partition, key, payload, headers, .. } = &self.received;
+        Record { topic, key, payload, headers: omissions.restore(headers, usize::try_from(*partition).ok()) }
+    }
+
     /// Whether the headers name the consumer and the topic to which this record's dead-letter topic belongs.
     #[doc(hidden)]
     #[must_use]
@@ -98,9 +105,30 @@ pub async fn redrive_to(
     letters: &[Redrive<'_>],
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
-    let mut options = options.for_copies();
     let records: Vec<Record<'_>> = letters.iter().map(Redrive::record).collect();
-    // Raise the producer's size limit to fit the largest record. This is safe because the original topics have already
+    send_copies(options, records, timeout).await
+}
+
+/// Writes dead letters to their own partitions again, and waits up to `timeout` for the acks.
+pub async fn renew(
+    options: &KafkaOptions,
+    letters: &[(&DeadLetter, &Omissions)],
+    timeout: Duration,
+) -> Result<SendOutcome, Error> {
+    let mut records = Vec::with_capacity(letters.len());
+    for (letter, omissions) in letters {
+        records.push(letter.copy(omissions));
+    }
+    send_copies(options, records, timeout).await
+}
+
+async fn send_copies(
+    options: &KafkaOptions,
+    records: Vec<Record<'_>>,
+    timeout: Duration,
+) -> Result<SendOutcome, Error> {
+    let mut options = options.for_copies();
+    // Raise the producer's size limit to fit the largest record. This is safe because the topics have already
     // accepted these records once.
     let largest = records.iter().map(Record::bytes).max().unwrap_or_default();
     options.max_message_bytes = options.max_message_bytes.max(largest) + FRAMING_BYTES;

@@ -39,6 +39,8 @@ pub struct TopicSettings {
     pub is_compacted: bool,
     /// Retention deletes no record that is younger than this. It is zero if `retention.bytes` is set.
     pub min_retention: Duration,
+    /// `retention.ms`, or a practically endless time if no record expires by its age.
+    pub time_limit: Duration,
     /// The lower of `max.message.bytes` and `segment.bytes`.
     pub max_request_bytes: usize,
     /// `unclean.leader.election.enable`.
@@ -54,15 +56,14 @@ pub async fn topic_settings(
     let read = |topic: &ConfigResource| {
         // -1 means that there is no limit. Some Kafka-compatible brokers omit the limits that they do not have.
         let limit = |name| value(topic, name).ok().and_then(|text| text.parse::<u64>().ok());
-        let min_retention_ms = match has_policy(topic, "delete")? {
-            true if limit("retention.bytes").is_some() => Some(0),
-            true => limit("retention.ms"),
-            false => None,
-        };
+        let deletes = has_policy(topic, "delete")?;
+        let time_limit = Duration::from_millis(limit("retention.ms").filter(|_| deletes).unwrap_or(u64::MAX));
+        let has_size_limit = deletes && limit("retention.bytes").is_some();
         let max_request_bytes = ["max.message.bytes", "segment.bytes"].into_iter().filter_map(limit).min();
         Ok(TopicSettings {
             is_compacted: has_policy(topic, "compact")?,
-            min_retention: Duration::from_millis(min_retention_ms.unwrap_or(u64::MAX)),
+            min_retention: if has_size_limit { Duration::ZERO } else { time_limit },
+            time_limit,
             max_request_bytes: max_request_bytes.map_or(usize::MAX, |bytes| bytes as usize),
             has_unclean_elections: value(topic, "unclean.leader.election.enable") == Ok("true"),
         })

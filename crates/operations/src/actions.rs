@@ -343,24 +343,25 @@ async fn decide_dead_letters(
     if action == Action::Redrive
         && let Some(objection) = queue.order_objection(&entries).await?
     {
-        let why =
-            format!("Refused: {objection}. Run `brewctl dlq redrive --out-of-order` if that is harmless.");
+        let why = format!(
+            "Refused: {objection}. If that is harmless, `brewctl dlq list` offers a redrive with --out-of-order."
+        );
         return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }
     if action == Action::Redrive
         && let Some(objection) = queue.pruning_objection(&entries).await?
     {
-        let why = format!("Refused: {objection}. Run `brewctl dlq redrive --even-if-pruned` if it has not.");
+        let why = format!(
+            "Refused: {objection}. If that is harmless, `brewctl dlq list` offers a redrive with --even-if-pruned."
+        );
         return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }
     let remaining = queue.remaining_events();
     let mut outcomes = Vec::new();
     for batch in Vec::from_iter(batches(&entries)) {
         let letters = queue.load(batch).await?;
-        let warning = if action == Action::Redrive { queue.age_warning(&letters).await } else { None };
         for letter in &letters {
-            let mut effect = effect_on(letter, action, &queue, &remaining);
-            effect.extend(warning.iter().map(|warning| format!(" Warning: {warning}.")));
+            let effect = effect_on(letter, action, &queue, &remaining);
             let id = position(&letter.received.place());
             positions.remove(&id);
             outcomes.push(outcome(target(&id), Ok(effect)));

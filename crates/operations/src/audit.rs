@@ -9,9 +9,10 @@ const OUTBOX: &str = "
     select at, action, by_whom, why, concat_ws(', ', 'row ' || outbox_id, aggregate_id, detail) as subject
       from outbox_decisions order by id desc limit $1";
 
+/// A row without an origin only notes that a record may expire.
 const INBOX: &str = "
     select at, action, by_whom, why, 'dead letter of ' || origin as subject
-      from dead_letter_decisions order by id desc limit $1";
+      from dead_letter_decisions where origin <> '' order by id desc limit $1";
 
 const CONSUMERS: &str = "
     select at, action, by_whom, why, concat_ws(', ', 'consumer ' || consumer, nullif(subject, '')) as subject

@@ -84,7 +84,7 @@ async fn redriven_dead_letter_and_its_successors_are_applied_once_in_order_after
     assert_eq!(labels(&handler.effects().await), ["cup-2=2"]);
     assert_eq!(database.number(HELD).await, 4, "the old dead letter holds event 5 too");
 
-    brew.run(&format!("dlq redrive --of {consumer} --key cup-1")).await;
+    brew.run(&format!("dlq redrive --of {consumer} --key cup-1 --even-if-pruned")).await;
     until_consumed(&database, 11).await;
     until("the key is free", async || (database.number(HELD).await == 0).then_some(())).await;
     assert_eq!(labels(&handler.effects().await), ["cup-2=2", "cup-1=2", "cup-1=3", "cup-1=4", "cup-1=5"]);

@@ -107,7 +107,7 @@ async fn redrive_dead_letter(brew: &Brew) {
     assert_eq!(open.as_array().unwrap().len(), 1, "{open}");
     assert_eq!(open[0]["key"], "order-7");
     assert_eq!(brew.json("order get order-7").await["status"], "confirmed");
-    brew.run("dlq redrive --key order-7").await;
+    brew.run("dlq redrive --key order-7 --even-if-pruned").await;
 }
 
 async fn assert_final_states() {

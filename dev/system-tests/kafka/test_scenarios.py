@@ -4,7 +4,7 @@ import json
 import re
 from contextlib import closing
 from pathlib import Path
-from time import sleep
+from time import sleep, time
 from typing import Any
 
 import pytest
@@ -161,13 +161,15 @@ class DeadLetters:
         self.topic = f"{outbox.topic}.{consumer}.dlq"
         outbox.create_topic(self.topic)
         self.producer = Producer(outbox.cluster.superuser)
+        # 0 means the time of sending.
+        self.timestamp_ms = 0
 
     def add(
         self, origin: str, key: bytes | None, value: bytes | None, at: str = "2100-01-01T00:00:00Z"
     ) -> None:
         added = {"reason": "test", "at": at, "origin": origin, "consumer": self.consumer}
         headers: Any = [("nothing", None), *((f"dead-letter-{name}", text) for name, text in added.items())]
-        self.producer.produce(self.topic, value, key, headers=headers)
+        self.producer.produce(self.topic, value, key, headers=headers, timestamp=self.timestamp_ms)
         if len(self.producer) > 1000:
             self.producer.flush()
 
@@ -199,7 +201,7 @@ def test_old_dead_letter_needs_force(outbox: Outbox) -> None:
     redrive = f"brewctl dlq redrive --topic {letters.topic} --key"
     outbox.run(f"{redrive} newest")
     assert "is compacted" in outbox.run(f"{redrive} old", status=1)
-    outbox.run(f"{redrive} old --force")
+    outbox.run(f"{redrive} old --force --out-of-order")
     assert len(outbox.records(outbox.topic)) == 5
 
 
@@ -211,8 +213,23 @@ def test_late_redrive_and_early_prune_warn(outbox: Outbox) -> None:
     letters = DeadLetters(outbox)
     letters.add(f"{outbox.topic}/0/0", b"a", b"", at="2020-01-01T00:00:00Z")
     letters.producer.flush()
-    assert "pruned" in outbox.run(f"brewctl dlq redrive --all --dry-run --topic {letters.topic}")
+    assert "pruned" in outbox.run(f"brewctl dlq redrive --all --dry-run --topic {letters.topic}", status=1)
     assert notices == ["WARNING"]
+
+
+@pytest.mark.parametrize("mode", ["polling"])
+def test_console_reports_that_it_may_not_renew_a_dead_letter(outbox: Outbox) -> None:
+    letters = DeadLetters(outbox, outbox.name)
+    outbox.sql(f"select inbox_accept('{outbox.name}', 'one')")
+    letters.timestamp_ms = int((time() - 4 * 24 * 3600) * 1000)
+    letters.add(f"{outbox.topic}/0/0", b"a", b"")
+    letters.producer.flush()
+    outbox.deny("WRITE", name=letters.topic)
+    console = outbox.start_console()
+    until("the problem", lambda: "has Write on that topic" in admin_page(console, "/failures"), 120)
+
+    outbox.allow()
+    until("the copy", lambda: len(outbox.records(letters.topic)) == 2, 120)
 
 
 @pytest.mark.parametrize("mode", ["polling"])

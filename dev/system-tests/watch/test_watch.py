@@ -55,7 +55,7 @@ def test_skipped_event_is_missing_until_it_is_applied_or_discarded(app: Applicat
     assert "key b, at" in app.run("brewctl inbox status")
     assert "The consumer skipped the event" in admin_page(console, "/failures")
     report = app.run(f"brewctl inbox verify --of {app.name}", status=1)
-    assert "2 applied, 4 missing" in report and f"dlq redrive --of {app.name} --all" in report
+    assert "2 applied, 4 missing" in report and f"dlq list --of {app.name}" in report
 
     app.run("brewctl dlq discard --key c --why obsolete")
     app.run("brewctl dlq redrive --key b")
@@ -307,8 +307,6 @@ def test_expiring_dead_letter_fails_doctor_and_ends_no_alert(app: Application) -
     await_gauge(console, "missing_events", app.name, 1)
     assert f"{dead_letters} retains" in app.try_run("brewctl doctor").stdout
 
-    app.sql("update inbox_missing set found_at = now() - interval '4 days'")
-    assert "half of the retention" in app.run("brewctl doctor", status=1)
     set_topic(app, dead_letters, "retention.ms", "3600000")
     until("the problem", lambda: "within three days" in app.run("brewctl doctor", status=1))
 
@@ -374,7 +372,7 @@ def test_watch_does_not_hide_an_old_loss(app: Application) -> None:
 
     watch(app)
     output = app.run(verify, status=1)
-    assert "2599 applied, 1 missing" in output and "dlq redrive" not in output
+    assert "2599 applied, 1 missing" in output and "dlq list" not in output
 
 
 def test_healed_dead_letter_stays_resolved_after_its_id_is_pruned(app: Application) -> None:
@@ -453,7 +451,7 @@ def test_dlq_finds_headers_by_name_and_reports_other_records(app: Application) -
 
     output = app.run("brewctl dlq list")
     assert "unreadable" in output and "ignored 1 record(s)" in output
-    app.run(REDRIVE)
+    app.run(f"{REDRIVE} --even-if-pruned")
     app.serve(app.apply)
     app.start_receiver()
     app.await_applied(1)

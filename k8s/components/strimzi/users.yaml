@@ -160,14 +160,15 @@ spec:
         operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.payments.v1, patternType: literal}
         operations: [Read, Write, DescribeConfigs]
+      # The console writes an unresolved dead letter again before the topic's retention deletes it.
       - resource: {type: topic, name: brew.inventory.v1.order-service.dlq, patternType: literal}
-        operations: [Read]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.payments.v1.order-service.dlq, patternType: literal}
-        operations: [Read]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.orders.v1.inventory-service.dlq, patternType: literal}
-        operations: [Read]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.orders.v1.payment-service.dlq, patternType: literal}
-        operations: [Read]
+        operations: [Read, Write, DescribeConfigs]
       # The console shows the lag of each consumer.
       - resource: {type: group, name: order-service, patternType: literal}
         operations: [Describe]

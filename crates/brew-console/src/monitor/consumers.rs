@@ -11,7 +11,7 @@ use futures::future::join_all;
 use messaging::{KafkaOptions, admin};
 use operations::{
     Database, Databases, Pool,
-    dead_letters::{Discovery, Subscription, consumed_topics, discover, topics},
+    dead_letters::{Discovery, ExpiredLetters, Subscription, consumed_topics, discover, topics},
     internal::{Advisor, PresumedStart, Session, consumer_statuses, watches_in},
 };
 use outbox::internal::shell_word;
@@ -44,6 +44,8 @@ pub(crate) struct Consumers {
     pub(crate) subscriptions: Vec<Subscription>,
     /// One list for each dead letter topic that could be read.
     pub(crate) dead_letters: Vec<Arc<FailureList>>,
+    /// The subscriptions whose dead letter topics have records.
+    pub(super) renewable: Vec<Subscription>,
     /// The consumers that have new dead letters and no known inbox, by name.
     pub(crate) newcomers: BTreeMap<String, Newcomer>,
     /// The inbox of each consumer that needs a checker.
@@ -138,12 +140,17 @@ impl<'a> Reader<'a> {
             consumer.applied = events(&metrics, &consumer.name, "inserted");
             consumer.skipped = events(&metrics, &consumer.name, "skipped").or(consumer.applied.map(|_| 0));
             consumer.dead_letters = (!subscriptions.is_empty()).then_some(0);
+            let mut gaps = Vec::new();
             for subscription in subscriptions {
                 let read = self.dead_letters.read(subscription, group, self.kafka, consumer.missing);
                 match panel(&subscription.dead_letter_topic(), read).await {
-                    Ok(list) => {
-                        consumer.dead_letters = consumer.dead_letters.map(|count| count + list.total);
-                        found.dead_letters.push(list);
+                    Ok(dead_letters::Letters { unresolved, expired, has_records }) => {
+                        consumer.dead_letters = consumer.dead_letters.map(|count| count + unresolved.total);
+                        found.dead_letters.push(unresolved);
+                        found.renewable.extend(has_records.then(|| subscription.clone()));
+                        for letters in expired {
+                            gaps.push((subscription.database.name.clone(), letters));
+                        }
                     }
                     Err(problem) => {
                         consumer.dead_letters = None;
@@ -151,7 +158,7 @@ impl<'a> Reader<'a> {
                     }
                 }
             }
-            found.all.push(consumer.clone());
+            found.all.push(with_gaps(consumer.clone(), gaps));
         }
         found
     }
@@ -320,6 +327,15 @@ impl<'a> Reader<'a> {
         self.pool.give_back(database, client);
         is_inbox_only.then(|| database.clone())
     }
+}
+
+/// Adds the expired dead letters of each database to the consumer's status there. Only the finished sample gets them,
+/// because the checks take any status as a sign that the consumer stores its offsets.
+fn with_gaps(mut consumer: Consumer, gaps: Vec<(String, ExpiredLetters)>) -> Consumer {
+    for (database, letters) in gaps {
+        consumer.statuses.entry(database).or_default().gaps.push(letters.to_string());
+    }
+    consumer
 }
 
 /// Whether Kafka has answered, but denies access to the group or to one of its topics.

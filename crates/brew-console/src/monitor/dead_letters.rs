@@ -11,7 +11,7 @@ use messaging::{Group, KafkaOptions, Offsets};
 use operations::{
     Pool,
     actions::MAX_TARGETS,
-    dead_letters::{Queue, Subscription},
+    dead_letters::{ExpiredLetters, Queue, Subscription},
     failures::{self, Failure},
     internal::batches,
 };
@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 
 use crate::problem::{Problem, Result};
 
-const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The maximum number of failures that are listed for each outbox and each dead letter topic.
 pub(crate) const MAX_FAILURES: usize = MAX_TARGETS;
@@ -49,7 +49,14 @@ pub(crate) struct FailureList {
     pub(crate) failures: Vec<Failure>,
 }
 
-#[derive(PartialEq)]
+/// The state of one dead letter topic.
+pub(super) struct Letters {
+    pub(super) unresolved: Arc<FailureList>,
+    pub(super) expired: Vec<ExpiredLetters>,
+    pub(super) has_records: bool,
+}
+
+#[derive(Clone, PartialEq)]
 struct Version {
     starts: Offsets,
     ends: Offsets,
@@ -65,6 +72,8 @@ pub(super) struct Reader {
     pool: Pool,
     /// The key is a dead letter topic and the name of its consumer's database.
     scans: BTreeMap<(String, String), Scan>,
+    /// The gaps by the same key. Finding them sorts all decisions, so they are kept until the version changes.
+    gaps: BTreeMap<(String, String), (Version, Vec<ExpiredLetters>)>,
 }
 
 /// One read of a topic. It has its own task, because a large topic takes longer than one sample waits.
@@ -81,19 +90,20 @@ impl Reader {
         client: &Group,
         kafka: &KafkaOptions,
         missing_events: usize,
-    ) -> Result<Arc<FailureList>> {
+    ) -> Result<Letters> {
         let (topic, database) = (subscription.dead_letter_topic(), &subscription.database);
         let topics = std::slice::from_ref(&topic);
         let (starts, ends) = tokio::try_join!(client.starts(topics), client.ends(topics))?;
-        if starts == ends {
-            return Ok(Arc::new(FailureList { source: topic, ..FailureList::default() }));
+        let empty = Arc::new(FailureList { source: topic.clone(), ..FailureList::default() });
+        if ends.iter().all(|(_, _, end)| end == 0) {
+            return Ok(Letters { unresolved: empty, expired: Vec::new(), has_records: false });
         }
+
         let inbox = self.pool.take(database).await?;
         inbox.batch_execute(FAIL_IF_LOCKED).await?;
         let counts = inbox
             .query_typed_one(COUNTS, &[(&topic, Type::TEXT), (&subscription.consumer, Type::TEXT)])
             .await?;
-        self.pool.give_back(database, inbox);
         let key = (topic, database.name.clone());
         let version = Version {
             starts,
@@ -102,6 +112,17 @@ impl Reader {
             held_keys: counts.try_get("held_keys")?,
             missing_events,
         };
+
+        let expired = match self.gaps.remove(&key) {
+            Some((known, expired)) if known == version => expired,
+            _ => ExpiredLetters::before(&inbox, subscription, &version.starts).await?,
+        };
+        self.gaps.insert(key.clone(), (version.clone(), expired.clone()));
+        self.pool.give_back(database, inbox);
+        if version.starts == version.ends {
+            return Ok(Letters { unresolved: empty, expired, has_records: false });
+        }
+
         let is_usable =
             |scan: &Scan| scan.result.peek().is_none_or(|result| result.is_ok() && scan.version == version);
         let scan = self.scans.remove(&key).filter(is_usable).unwrap_or_else(|| {
@@ -112,7 +133,8 @@ impl Reader {
             let result = async { task.await.map_err(Problem::unavailable)?.map_err(Problem::unavailable)? };
             Scan { version, result: result.boxed().shared() }
         });
-        self.scans.entry(key).or_insert(scan).result.clone().await
+        let unresolved = self.scans.entry(key).or_insert(scan).result.clone().await?;
+        Ok(Letters { unresolved, expired, has_records: true })
     }
 }
 

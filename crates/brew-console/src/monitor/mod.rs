@@ -14,6 +14,7 @@ mod losses;
 mod newcomers;
 mod once;
 mod outboxes;
+mod renewals;
 mod sampled;
 mod scrape;
 mod shop;
@@ -82,17 +83,25 @@ impl Monitor {
                 self.outboxes.sample(reader.read(databases.all()), longest).await;
             }
         };
+        let renewal_problems = watch::Sender::new(Vec::<Problem>::new());
         let consumers = async {
             let mut reader = consumers::Reader::new(&options.kafka, &options.metrics, &self.advisor);
             loop {
                 let outboxes = self.outboxes.latest().unwrap_or_default();
-                self.consumers.sample(reader.read(&self.databases(), &outboxes), MAX_INTERVAL).await;
+                let databases = self.databases();
+                let read = async {
+                    let mut found = reader.read(&databases, &outboxes).await;
+                    found.problems.extend_from_slice(&renewal_problems.borrow());
+                    found
+                };
+                self.consumers.sample(read, MAX_INTERVAL).await;
             }
         };
         tokio::select! {
             never = outboxes => never,
             never = consumers => never,
             never = checkers::run(&self.consumers, &options.kafka) => never,
+            never = renewals::run(&self.consumers, &options.kafka, &renewal_problems) => never,
         }
     }
 

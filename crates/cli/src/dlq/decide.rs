@@ -89,7 +89,7 @@ pub(super) async fn redrive(
         }
         if !even_if_pruned && let Some(why) = queue.pruning_objection(entries).await? {
             bail!(
-                "{}; check its data, and then discard the dead letter, or pass --even-if-pruned",
+                "{}; check the data, and then discard the dead letter, or pass --even-if-pruned",
                 printable(&why)
             );
         }
@@ -97,9 +97,6 @@ pub(super) async fn redrive(
     for Selected { entries, mut queue } in selected {
         for batch in batches(&entries) {
             let letters = queue.load(batch).await?;
-            if let Some(warning) = queue.age_warning(&letters).await {
-                note(format_args!("warning: {warning}"));
-            }
             if !decision.dry_run {
                 queue.redrive(&letters, decision.attribution.decider()).await?;
             }

@@ -1,6 +1,6 @@
 //! `brewctl dlq list` and `brewctl dlq show`.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
 use cli_common::output::{field, line, note, printable, table};
@@ -10,10 +10,11 @@ use messaging::{DeadLetter, read_from};
 use operations::{
     Database,
     dead_letters::{Queue, TIMEOUT, position},
-    internal::batches,
+    internal::{Entry, batches},
 };
 use outbox::internal::shell_word;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::{offer::offer, target::Target};
 
@@ -31,6 +32,15 @@ const COLUMNS: [&str; 9] = [
     "origin",
 ];
 const SHARED: [&str; 2] = ["dead letter topic", "consumer"];
+/// The search for newer records can read a whole event topic, which the list must not wait for.
+const OBJECTIONS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// One consumer's listed dead letters.
+struct Listed {
+    inbox: Database,
+    /// The reason for each flag without which a redrive of all of them is refused.
+    objections: BTreeMap<&'static str, String>,
+}
 
 #[derive(clap::Args)]
 pub(crate) struct Show {
@@ -59,14 +69,14 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
     let mut listed = 0;
     // The JSON array is printed as it is read. An element waits here until it is known whether a comma follows.
     let mut unprinted = "[".to_owned();
-    let mut inboxes = BTreeMap::new();
+    let mut consumers = BTreeMap::<String, Listed>::new();
     for queue in &mut queues {
-        for batch in batches(&queue.select(|_| true)) {
+        let entries = queue.select(|_| true);
+        for batch in batches(&entries) {
             let letters = queue.load(batch).await?;
             if !json {
                 listed += letters.len();
                 show_table(queue, &letters);
-                inboxes.insert(queue.consumer.clone(), queue.database.clone());
                 continue;
             }
             for letter in &letters {
@@ -74,6 +84,12 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
                 unprinted = format!("  {:#}", as_json(queue, letter)).replace('\n', "\n  ");
                 listed += 1;
             }
+        }
+
+        if !json && !entries.is_empty() {
+            let new = || Listed { inbox: queue.database.clone(), objections: BTreeMap::new() };
+            let consumer = consumers.entry(queue.consumer.clone()).or_insert_with(new);
+            consumer.objections.extend(objections(queue, &entries).await);
         }
     }
     if json {
@@ -90,21 +106,44 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
         }
     }
 
-    if !inboxes.is_empty() {
-        offer_decisions(selector, &inboxes).await;
+    if !consumers.is_empty() {
+        offer_decisions(selector, &consumers).await;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// `inboxes` has the database of each consumer.
-async fn offer_decisions(selector: &QueueSelector, inboxes: &BTreeMap<String, Database>) {
+/// Returns the flags that a redrive of `entries` needs, with their reasons. A check that fails adds no flag, because
+/// the redrive repeats it.
+async fn objections(queue: &Queue, entries: &[Entry]) -> Vec<(&'static str, String)> {
+    let (order, pruning) = tokio::join!(
+        timeout(OBJECTIONS_TIMEOUT, queue.order_objection(entries)),
+        timeout(OBJECTIONS_TIMEOUT, queue.pruning_objection(entries))
+    );
+
+    let mut found = Vec::new();
+    for (flag, objection) in [("--out-of-order", order), ("--even-if-pruned", pruning)] {
+        if let Ok(Ok(Some(why))) = objection {
+            found.push((flag, why));
+        }
+    }
+    found
+}
+
+async fn offer_decisions(selector: &QueueSelector, consumers: &BTreeMap<String, Listed>) {
     let advisor = selector.databases.advisor().await;
-    for (consumer, inbox) in inboxes {
+    for (consumer, Listed { inbox, objections }) in consumers {
         let mut options = advisor.for_consumer(consumer, inbox);
         options.extend(selector.topic.iter().map(|topic| format!(" --topic {}", shell_word(topic))));
 
         note("The topic's other readers see a redriven record as a duplicate.");
-        offer("send them again once the cause is fixed", &format!("brewctl dlq redrive{options} --all"));
+        let mut purpose = "send them again once the cause is fixed";
+        let mut command = format!("brewctl dlq redrive{options} --all");
+        for (flag, why) in objections {
+            note(printable(&format!("A redrive needs {flag}, because {why}.")));
+            purpose = "send them again once the cause is fixed, if that is harmless";
+            command = format!("{command} {flag}");
+        }
+        offer(purpose, &command);
         offer("give them up for good", &format!("brewctl dlq discard{options} --all --why REASON"));
     }
 }

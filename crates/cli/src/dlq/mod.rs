@@ -38,10 +38,10 @@ pub(crate) enum Command {
         decision: decide::Decision,
         #[command(flatten)]
         force: Force,
-        /// Redrive skipped events although their keys have newer records.
+        /// Redrive events although the consumer has not held their keys, which have newer records.
         #[arg(long)]
         out_of_order: bool,
-        /// Redrive skipped events although the consumer may have applied them, and pruned their ids since.
+        /// Redrive old events although a consumer may have applied them, and pruned their ids since.
         #[arg(long)]
         even_if_pruned: bool,
     },

@@ -146,11 +146,11 @@ pub(super) async fn control(change: Change, control: Control) -> anyhow::Result<
     };
 
     let decider = change.attribution.decider();
-    let effect = if control == Control::Retire {
-        let kafka = change.selector.kafka(&database)?;
-        control_consumer(&database, &kafka, &name, control, decider, change.dry_run).await?
+    let kafka = change.selector.kafka(&database);
+    let effect = if control == Control::Retire || control == Control::AcceptGap && kafka.is_ok() {
+        control_consumer(&database, &kafka?, &name, control, decider, change.dry_run).await?
     } else {
-        control_in_database(&database, &name, control, decider, change.dry_run).await?
+        control_in_database(&database, &name, control, &[], decider, change.dry_run).await?
     };
 
     change.print_for_consumer(&name, &effect);

@@ -7,6 +7,7 @@ use cli_common::output::{field, line, note, printable, table};
 use comfy_table::ContentArrangement;
 use operations::{
     Database, Pool,
+    dead_letters::ExpiredLetters,
     failures::{Cause, Failure},
     internal::{
         ConsumerStatus, GroupState, NO_PROOF_ADVICE, Session, describe_pause, merge_gaps, waiting_failures,
@@ -144,8 +145,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else if reports.is_empty() {
         note("no consumer is registered in this database");
     } else {
-        for report in &reports {
-            explain(&args.selector, &database, Session::new(&client, &report.consumer), report).await?;
+        for report in reports {
+            let consumer = report.consumer.clone();
+            explain(&args.selector, &database, Session::new(&client, &consumer), report).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -156,26 +158,36 @@ async fn explain(
     selector: &ConsumerSelector,
     database: &Database,
     session: Session<'_>,
-    report: &Report,
+    mut report: Report,
 ) -> anyhow::Result<()> {
-    let status = &report.status;
     let watch = report.watch.as_ref().map(|report| &report.watch);
     let read_group = async {
         let kafka = selector.kafka(database)?;
-        let read = GroupState::read(session, &kafka, status, watch.map(|watch| &watch.registration));
+        let read = GroupState::read(session, &kafka, &report.status, watch.map(|watch| &watch.registration));
         anyhow::Ok(timeout(GROUP_TIMEOUT, read).await.context("Kafka does not answer")??)
     };
-    let group = read_group.await;
+    let read_expired = async {
+        let kafka = selector.kafka(database)?;
+        let read = ExpiredLetters::of_consumer(database, &kafka, session.consumer);
+        anyhow::Ok(timeout(GROUP_TIMEOUT, read).await.context("Kafka does not answer")??)
+    };
+    let (group, expired) = tokio::join!(read_group, read_expired);
+    report.status.gaps.extend(expired.iter().flatten().map(ExpiredLetters::to_string));
+
+    let status = &report.status;
     let pause = if status.is_paused { describe_pause(session).await? } else { None };
     let options = selector.databases.advisor().await.for_consumer(&report.consumer, database);
     let advice = Advice { options };
 
-    show_state(report, pause.as_deref());
+    show_state(&report, pause.as_deref());
     match &group {
         Ok(group) => show_group(group),
         Err(error) => field("group", &format!("unknown: {error:#}")),
     }
-    show_inbox(report, &advice.options);
+    show_inbox(&report, &advice.options);
+    if let (Ok(_), Err(error)) = (&group, &expired) {
+        field("gap", &format!("unknown for expired dead letters: {error:#}"));
+    }
 
     advice.on_status(status);
     watch.iter().for_each(|watch| advice.on_watch(watch, status));

@@ -172,8 +172,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         line("");
         if redrivable > 0 {
             let purpose =
-                format!("send the {redrivable} with a dead letter again, once the consumer is fixed");
-            offer(&purpose, &format!("brewctl dlq redrive{options} --all"));
+                format!("list and redrive the {redrivable} with a dead letter, once the consumer is fixed");
+            offer(&purpose, &format!("brewctl dlq list{options}"));
         }
         line("To apply all missing events, stop the consumer, and run this command again with --rewind.");
         line("They then take effect after their keys' newer events.");

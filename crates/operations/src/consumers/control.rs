@@ -6,7 +6,10 @@ use outbox::Decider;
 use tokio_postgres::types::Type;
 
 use super::{can_read, open_migrated};
-use crate::{Database, Error, Result, dead_letters::consumer_names};
+use crate::{
+    Database, Error, Result,
+    dead_letters::{ExpiredLetters, consumer_names},
+};
 
 const GROUPS: &str = "select $1 as name union select consumer_group from inbox_offsets where consumer = $1";
 
@@ -58,7 +61,7 @@ pub enum Control {
     Pause,
     /// Undo a pause.
     Resume,
-    /// Stop reporting the records that were lost unread.
+    /// Stop reporting the records that were lost unread, and the dead letters that expired unresolved.
     AcceptGap,
     /// Remove the registration and the offsets, and keep the ids.
     Retire,
@@ -91,14 +94,26 @@ pub async fn control_consumer(
         let client = open_migrated(database).await?;
         refuse_members(Session::new(&client, consumer), kafka).await?;
     }
-    control_in_database(database, consumer, control, decider, dry_run).await
+    if control != Control::AcceptGap {
+        return control_in_database(database, consumer, control, &[], decider, dry_run).await;
+    }
+
+    // The gaps that the database has stored can be accepted while Kafka is down.
+    let expired = ExpiredLetters::of_consumer(database, kafka, consumer).await;
+    let known = expired.as_deref().unwrap_or_default();
+    let effect = control_in_database(database, consumer, control, known, decider, dry_run).await;
+    match (effect, expired) {
+        (Err(Error::Invalid(_)), Err(unread)) => Err(unread),
+        (effect, _) => effect,
+    }
 }
 
-/// The part of [`control_consumer`] that needs no Kafka. It is enough for every control but [`Control::Retire`].
+/// The part of [`control_consumer`] that needs no Kafka. [`Control::AcceptGap`] also accepts `expired`.
 pub async fn control_in_database(
     database: &Database,
     consumer: &str,
     control: Control,
+    expired: &[ExpiredLetters],
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<String> {
@@ -114,6 +129,7 @@ pub async fn control_in_database(
     let unchecked = watch.as_ref().map(|watch| watch.gaps.clone()).unwrap_or_default();
     let missing = watch.as_ref().map_or(0, |watch| watch.missing);
     let mut gaps = [status.gaps.as_slice(), &unchecked].concat();
+    gaps.extend(expired.iter().map(ExpiredLetters::to_string));
     if control == Control::AcceptGap && watch.is_some() {
         for row in session.query(BEFORE_WATCH, &[]).await? {
             gaps.push(row.try_get(0)?);
@@ -161,6 +177,9 @@ pub async fn control_in_database(
         Control::Retire | Control::Unwatch if watch.is_some() => session.query(UNWATCH, &[]).await?,
         _ => Vec::new(),
     };
+    for letters in expired {
+        letters.accept(tx.client(), decider).await?;
+    }
 
     let subject = if control == Control::AcceptGap { gaps.as_str() } else { "" };
     audit(session, control.as_str(), subject, decider).await?;

@@ -1,16 +1,17 @@
 //! Finds the unresolved dead letters of a topic. Only a small [`Entry`] for each stays in memory.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use events::{EventId, Place};
+use events::{EventId, Place, header};
 use inbox::{
     internal::{ID_IN_REASON, Session},
     is_blocked_reason,
 };
-use messaging::{DeadLetter, KafkaOptions, RangeReader, internal::Verbatim};
+use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, internal::Verbatim};
+use outbox::Decider;
 use tokio_postgres::{Client, Row, types::Type};
 
 use super::{REDRIVE_BATCH, Subscription, envelope};
@@ -26,6 +27,10 @@ const DECIDED: &str = "
                    from unnest($2, $3, $4) with ordinality as letter (partition, record_offset, origin, number)
                    join dead_letter_decisions using (partition, record_offset, origin)
                   where topic = $1)";
+
+const RECORD_HEALED: &str = "
+    insert into dead_letter_decisions (action, topic, partition, record_offset, origin, by_whom, why)
+    values ('release', $1, $2, $3, $4, $5, $6)";
 
 const HOLDS: &str =
     "select partition, record_offset from dead_letter_waits where (consumer, topic) = ($1, $2)";
@@ -46,8 +51,13 @@ pub(super) fn positions(holds: &[Row]) -> Result<BTreeSet<Position>> {
         .collect()
 }
 
+/// Returns the records of the event topic `topic` that hold their keys. A receiver's waiting events are among them.
+pub(super) async fn holds(session: Session<'_>, topic: &str) -> Result<BTreeSet<Position>> {
+    positions(&session.query(HOLDS, &[(&topic, Type::TEXT)]).await?)
+}
+
 /// What all dead letters of one record have in common. The derived order is the order for a redrive.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Identity {
     /// The partition and offset at which the record was first published.
     pub(super) partition: i32,
@@ -67,7 +77,10 @@ pub struct Entry {
     origin_offset: i64,
     bytes: u32,
     pub(super) attempts: u32,
+    /// The time of the failure, which a renewal does not change.
     pub(super) written_at: SystemTime,
+    /// Only Brew's own events have this time.
+    pub(super) created_at: Option<SystemTime>,
     /// Whether the record only waits behind an earlier dead letter.
     pub(super) is_blocked: bool,
     /// Whether the console wrote it, because the consumer had skipped the record.
@@ -91,6 +104,7 @@ impl Entry {
             bytes: bytes as u32,
             attempts: 1,
             written_at: timestamp::parse(&letter.at).unwrap_or(UNIX_EPOCH),
+            created_at: received.header(header::CREATED_AT).and_then(|time| timestamp::parse(time).ok()),
             is_blocked: is_blocked_reason(&letter.reason),
             was_skipped: letter.reason.starts_with(SKIPPED_REASON),
         }
@@ -98,6 +112,15 @@ impl Entry {
 
     pub(super) fn first_position(&self) -> Position {
         Position { partition: self.identity.partition, offset: self.identity.offset }
+    }
+
+    pub(super) fn was_redriven(&self) -> bool {
+        self.origin_offset != self.identity.offset
+    }
+
+    /// A hash that a dead letter shares only with its renewed copies. Without a time, a copy looks like a new failure.
+    fn fingerprint(&self) -> Option<u64> {
+        (self.written_at != UNIX_EPOCH).then(|| hash((self.identity, self.origin_offset, self.written_at)))
     }
 
     /// Whether this dead letter is newer than `next`, which has the same record and was read later.
@@ -151,14 +174,39 @@ pub(crate) struct Index {
     pub(crate) unresolved: Vec<Entry>,
     /// The number of records that lack the headers of a dead letter.
     pub(super) ignored: usize,
+    /// A checker's dead letters that only their events' ids in the inbox resolve.
     pub(crate) healed: Vec<Healed>,
+    /// The renewed copies that only a decision about their originals resolves.
+    pub(super) late_copies: Vec<Healed>,
+    /// The ends of the topic, if some of its records are neither unresolved nor decided, and so may need marks.
+    pub(super) ends_to_mark: Option<Offsets>,
 }
 
-/// A checker's dead letter that only its event's id in the inbox resolves.
+/// A dead letter that is resolved without a decision of its own.
 pub(crate) struct Healed {
-    pub(crate) partition: i32,
-    pub(crate) offset: i64,
-    pub(crate) origin: String,
+    partition: i32,
+    offset: i64,
+    origin: String,
+}
+
+impl Healed {
+    /// Stores that this record of the dead letter topic `topic` is resolved.
+    pub(crate) async fn record(&self, client: &Client, topic: &str, decider: Decider<'_>) -> Result<()> {
+        client
+            .query_typed(
+                RECORD_HEALED,
+                &[
+                    (&topic, Type::TEXT),
+                    (&self.partition, Type::INT4),
+                    (&self.offset, Type::INT8),
+                    (&self.origin, Type::TEXT),
+                    (&decider.who, Type::TEXT),
+                    (&decider.why, Type::TEXT),
+                ],
+            )
+            .await?;
+        Ok(())
+    }
 }
 
 /// Returns the unresolved dead letters of `subscription`, in the order of their original records.
@@ -176,13 +224,19 @@ pub(crate) async fn read(
     let mut all_ignored = 0;
     let mut healed = Vec::new();
     let mut unresolved = BTreeMap::<Identity, Entry>::new();
-    let mut reader = whole_topic(kafka, &topic).await?;
+    let mut late_copies = Vec::new();
+    let mut decided_fingerprints = HashSet::<u64>::new();
+    let mut decided_count = 0;
+    let mut is_shared = false;
+    let retained = ranges::retained(kafka, &topic).await?;
+    let mut reader = RangeReader::new(kafka, &topic, &retained.start, &retained.end);
     let session = Session::new(client, &subscription.consumer);
-    let holds = positions(&session.query(HOLDS, &[(&subscription.topic, Type::TEXT)]).await?)?;
+    let holds = holds(session, &subscription.topic).await?;
 
     while let Some(records) = reader.next_verbatim().await? {
-        let Parsed { entries, origins, healing, ignored } = parse(records, subscription);
+        let Parsed { entries, origins, healing, ignored, has_other_consumer } = parse(records, subscription);
         all_ignored += ignored;
+        is_shared |= has_other_consumer;
         let applied = healing.in_inbox(session).await?;
         let partitions: Vec<i32> = entries.iter().map(|entry| entry.partition).collect();
         let offsets: Vec<i64> = entries.iter().map(|entry| entry.offset).collect();
@@ -199,10 +253,18 @@ pub(crate) async fn read(
             .await;
         let decided: Vec<i64> = decided.context("failed to read decisions")?.try_get(0)?;
         let decided = BTreeSet::from_iter(decided);
+        decided_count += decided.len();
 
         for (number, (entry, origin)) in (0_i32..).zip(entries.into_iter().zip(origins)) {
             let has_healed = applied.contains(&number) && !holds.contains(&entry.first_position());
             let is_decided = decided.contains(&i64::from(number));
+            if entry.fingerprint().is_some_and(|own| decided_fingerprints.contains(&own)) {
+                let copy = Healed { partition: entry.partition, offset: entry.offset, origin };
+                late_copies.extend((!is_decided).then_some(copy));
+                continue;
+            }
+            decided_fingerprints.extend(entry.fingerprint().filter(|_| is_decided));
+
             if has_healed && !is_decided && entry.was_skipped {
                 healed.push(Healed { partition: entry.partition, offset: entry.offset, origin });
             }
@@ -213,10 +275,21 @@ pub(crate) async fn read(
             }
         }
     }
-    if unresolved.values().any(|entry| entry.origin_offset != entry.identity.offset) {
+    if unresolved.values().any(Entry::was_redriven) {
         count_attempts(&mut unresolved, whole_topic(kafka, &topic).await?, subscription).await?;
     }
-    Ok(Index { unresolved: unresolved.into_values().collect(), ignored: all_ignored, healed })
+
+    // A mark on another consumer's dead letter would hide its loss.
+    let offsets: i64 =
+        retained.end.zip(&retained.start, |end, start| end - start).iter().map(|(.., count)| count).sum();
+    let needs_marks = !is_shared && offsets > (unresolved.len() + decided_count) as i64;
+    Ok(Index {
+        unresolved: unresolved.into_values().collect(),
+        ignored: all_ignored,
+        healed,
+        late_copies,
+        ends_to_mark: needs_marks.then_some(retained.end),
+    })
 }
 
 /// This is a second pass, because the first one forgets each dead letter that was redriven.
@@ -246,6 +319,7 @@ struct Parsed {
     /// The ids of the entries whose events can be applied without a redrive.
     healing: NumberedIds,
     ignored: usize,
+    has_other_consumer: bool,
 }
 
 fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
@@ -255,7 +329,9 @@ fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
         let bytes = record.bytes();
         match DeadLetter::read(record.received) {
             // The consumer `b.c` of the topic `a` has the same dead letter topic as the consumer `c` of `a.b`.
-            Some(letter) if letter.consumer != subscription.consumer && letter.names_its_topic() => {}
+            Some(letter) if letter.consumer != subscription.consumer && letter.names_its_topic() => {
+                parsed.has_other_consumer = true;
+            }
             Some(letter) => {
                 let entry = Entry::new(&letter, bytes);
                 if let Some(EventId(id)) = entry.event

@@ -1,8 +1,10 @@
 //! Lists, redrives and discards the records that consumers could not apply.
 
+mod expiry;
 pub(crate) mod index;
 pub(crate) mod ownership;
 mod queue;
+mod renewal;
 mod waiting_rows;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -22,8 +24,10 @@ use crate::{
     verify::inbox::{ID_HEADERS, envelopes},
 };
 
+pub use expiry::ExpiredLetters;
 pub use inbox::is_blocked_reason;
 pub use queue::Queue;
+pub use renewal::Renewer;
 
 /// The timeout for reading a whole dead letter topic.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,25 +1,26 @@
-//! Redrives and discards the dead letters of one subscription.
+//! Redrives, discards and renews the dead letters of one subscription.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
-use events::{EventId, Place, header};
+use events::{EventId, Place};
 use inbox::{
     Action,
     internal::{Session, escape_text, watches},
 };
 use messaging::{
     DeadLetter, KafkaOptions, Offsets, RangeReader,
-    internal::{Omissions, Redrive, redrive_to},
+    internal::{Omissions, Redrive, redrive_to, renew},
 };
 use outbox::Decider;
 use tokio_postgres::Client;
 
 use super::{
     Subscription, TIMEOUT, envelope,
-    index::{self, Entry, Index, Position, batches, whole_topic},
+    expiry::{self, Positions},
+    index::{self, Entry, Healed, Index, Position, batches, whole_topic},
     position,
     waiting_rows::{self, Original},
 };
@@ -29,14 +30,16 @@ use crate::{
     compaction,
     consumers::{decide, is_receiver},
     error::Context,
-    failures, ranges,
+    failures, ranges, shop,
     spool::hash,
-    timestamp,
     verify::inbox::oldest_id_time,
 };
 
 /// The default of `inbox.longest_replay_ms`.
 const LONGEST_REPLAY: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The author of the marks that no operator has asked for.
+const MARKER: Decider<'static> = Decider { who: "brew", why: "the dead letter may expire" };
 
 /// Selects dead letters by their keys.
 type KeyFilter<'a> = &'a (dyn Fn(&Entry) -> bool + Sync);
@@ -65,6 +68,8 @@ pub struct Queue {
     /// More about the dead letters that were last loaded, by their positions.
     loaded: HashMap<Place, Loaded>,
     pub(crate) event_topic: String,
+    /// What [`Self::mark_resolved`] has yet to store.
+    unmarked: Option<Unmarked>,
     kafka: KafkaOptions,
     client: Client,
 }
@@ -72,6 +77,13 @@ pub struct Queue {
 struct Loaded {
     omissions: Omissions,
     attempts: u32,
+}
+
+/// Every record before `ends` was resolved when the topic was read, apart from those in `unresolved`.
+struct Unmarked {
+    ends: Offsets,
+    unresolved: Positions,
+    late_copies: Vec<Healed>,
 }
 
 impl Queue {
@@ -88,7 +100,13 @@ impl Queue {
     pub async fn open(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
         let client = subscription.database.open().await?;
         let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
-        let Index { unresolved, ignored, .. } = index::read(&client, kafka, subscription).await?;
+        let Index { unresolved, ignored, late_copies, ends_to_mark, .. } =
+            index::read(&client, kafka, subscription).await?;
+        let unmarked = ends_to_mark.map(|ends| Unmarked {
+            ends,
+            unresolved: unresolved.iter().map(|entry| (entry.partition, entry.offset)).collect(),
+            late_copies,
+        });
         Ok(Self {
             topic: subscription.dead_letter_topic(),
             letters: Vec::new(),
@@ -100,6 +118,7 @@ impl Queue {
             is_receiver: is_receiver(Session::new(&client, &consumer)).await?,
             kafka: kafka.clone(),
             event_topic,
+            unmarked,
             consumer,
             client,
         })
@@ -160,7 +179,7 @@ impl Queue {
     #[doc(hidden)]
     pub async fn objection(&self, entries: &[Entry]) -> Result<Option<String>> {
         let topics = std::slice::from_ref(&self.event_topic);
-        let Some(objection) = compaction::objection(&self.kafka, topics).await? else { return Ok(None) };
+        let Some(objection) = compaction::objection(&self.kafka, topics).await else { return Ok(None) };
         // If the topic cannot be read, assume that it has newer records.
         Ok(self.has_newer_record(entries).await.unwrap_or(true).then_some(objection))
     }
@@ -180,39 +199,57 @@ impl Queue {
         Ok(false)
     }
 
-    /// Returns why the skipped events among `entries` need `--out-of-order`: one of their keys has a newer record that
-    /// is not selected.
+    /// Returns why `entries` need `--out-of-order`: the consumer has not held one of their keys, which has a newer
+    /// record that is not an unresolved dead letter.
     #[doc(hidden)]
     pub async fn order_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
         let topic = self.event_topic.as_str();
-        // `entries` are in the order of their offsets, and the last value for a key replaces the earlier ones.
-        let skipped = entries.iter().rev().filter(|entry| entry.was_skipped && !entry.has_key(b""));
-        let skipped = skipped.map(|entry| entry.identity);
-        let oldest: HashMap<_, _> =
-            skipped.clone().map(|one| ((one.partition, one.key), one.offset)).collect();
-        if oldest.is_empty() {
+        let holds = index::holds(Session::new(&self.client, &self.consumer), topic).await?;
+        // The shop's sagas accept their events in any order.
+        let is_shop = shop::CONSUMERS.contains(&(topic, self.consumer.as_str()));
+
+        // `entries` are in the order of their offsets, so the first one of a key or a partition is its oldest.
+        let mut oldest_of_key = HashMap::new();
+        let mut oldest_of_partition = HashMap::new();
+        for entry in entries {
+            let is_safe = is_shop || holds.contains(&entry.first_position());
+            if (entry.was_skipped || !is_safe) && !entry.has_key(b"") {
+                let one = entry.identity;
+                oldest_of_key.entry((one.partition, one.key)).or_insert(one.offset);
+                oldest_of_partition.entry(one.partition).or_insert(one.offset);
+            }
+        }
+        if oldest_of_key.is_empty() {
             return Ok(None);
         }
 
-        let selected: BTreeSet<Position> = entries.iter().map(Entry::first_position).collect();
-        let from: Offsets = skipped.map(|one| (topic, one.partition, one.offset)).collect();
+        // The position in a dead letter's header can lie outside the topic.
         let retained = ranges::retained(&self.kafka, topic).await?;
+        let mut firsts = Vec::new();
+        for (_, partition, end) in retained.end.iter() {
+            if let Some(oldest) = oldest_of_partition.get(&partition) {
+                firsts.push((topic, partition, oldest.saturating_add(1).clamp(0, end)));
+            }
+        }
+        let from = Offsets::from_iter(firsts);
         let to = from.zip(&retained.end, |_, end| end);
         if from.zip(&retained.start, i64::max) != from {
             return Ok(Some(format!(
-                "Kafka has deleted records of {topic} that may be newer than a skipped event"
+                "Kafka has deleted records of {topic} that may be newer than a dead letter"
             )));
         }
 
+        let unapplied: BTreeSet<Position> =
+            entries.iter().chain(&self.unread).map(Entry::first_position).collect();
         let mut reader = RangeReader::new(&self.kafka, topic, &from, &to);
         while let Some(records) = reader.next_batch().await? {
             for record in records {
                 let Place { partition, offset, .. } = record.first_place();
                 let is_newer =
-                    oldest.get(&(partition, hash(&record.key))).is_some_and(|oldest| *oldest < offset);
-                if is_newer && !selected.contains(&Position { partition, offset }) {
+                    oldest_of_key.get(&(partition, hash(&record.key))).is_some_and(|oldest| *oldest < offset);
+                if is_newer && !unapplied.contains(&Position { partition, offset }) {
                     return Ok(Some(format!(
-                        "the key {:.200} has a newer record at {}, so {} would apply its skipped event out of order",
+                        "the key {:.200} has a newer record at {}, so {} would apply its older event out of order",
                         String::from_utf8_lossy(&record.key),
                         record.place(),
                         self.consumer
@@ -223,10 +260,41 @@ impl Queue {
         Ok(None)
     }
 
-    /// Returns why a skipped event among `entries` needs `--even-if-pruned`: the consumer may have applied it without a
-    /// redrive, and pruned its id since.
+    /// Returns why `entries` need `--even-if-pruned`: a consumer may have applied one of them, and pruned its id since.
     #[doc(hidden)]
     pub async fn pruning_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
+        match self.age_objection(entries).await? {
+            None => self.skip_objection(entries).await,
+            objection => Ok(objection),
+        }
+    }
+
+    /// The topic's other consumers keep an id for only [`LONGEST_REPLAY`] longer than Kafka keeps its record.
+    async fn age_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
+        // Each redrive gives another producer's record a new time, so only its first offset shows its age.
+        let is_undated = |entry: &Entry| entry.created_at.is_none() && entry.was_redriven();
+        let mut starts = Offsets::default();
+        if entries.iter().any(is_undated) {
+            starts = ranges::retained(&self.kafka, &self.event_topic).await?.start;
+        }
+
+        let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age > LONGEST_REPLAY);
+        let may_be_pruned = |entry: &&Entry| {
+            let has_expired = entry.identity.offset < starts.get(&self.event_topic, entry.identity.partition);
+            is_old(entry.created_at.unwrap_or(entry.written_at)) || is_undated(entry) && has_expired
+        };
+        Ok(entries.iter().find(may_be_pruned).map(|entry| {
+            format!(
+                "the event at {} may be over 14 days old, so other consumers of {} apply it again if they have \
+                 pruned its id",
+                entry.position(),
+                self.event_topic
+            )
+        }))
+    }
+
+    /// The consumer itself may have applied a skipped event without a redrive.
+    async fn skip_objection(&self, entries: &[Entry]) -> Result<Option<String>> {
         if entries.iter().all(|entry| !entry.was_skipped) {
             return Ok(None);
         }
@@ -253,32 +321,6 @@ impl Queue {
         }))
     }
 
-    /// Returns a warning if one of `letters` is so old that another consumer may have pruned its id.
-    #[doc(hidden)]
-    pub async fn age_warning(&self, letters: &[DeadLetter]) -> Option<String> {
-        let is_old = |time: &str| {
-            timestamp::parse(time).is_ok_and(|at| at.elapsed().is_ok_and(|age| age > LONGEST_REPLAY))
-        };
-        let retained =
-            messaging::admin::offsets(&self.kafka, &self.event_topic, TIMEOUT).await.unwrap_or_default();
-        let may_be_pruned = |DeadLetter { received, at, first_place, .. }: &DeadLetter| {
-            match received.header(header::CREATED_AT) {
-                Some(created_at) => is_old(created_at),
-                // Each redrive gives another producer's record a new time, so only its first offset shows its age.
-                None => {
-                    let range = retained.get(first_place.partition as usize);
-                    is_old(at) || range.is_some_and(|range| first_place.offset < range.start)
-                }
-            }
-        };
-        letters.iter().any(may_be_pruned).then(|| {
-            format!(
-                "other consumers of {} apply such an old event again if they have pruned its id",
-                self.event_topic
-            )
-        })
-    }
-
     /// Removes the selected dead letters from `self.letters` and returns them, for the caller to redrive or discard.
     pub fn take(&mut self, is_selected: impl Fn(&DeadLetter) -> bool) -> Vec<DeadLetter> {
         self.letters.extract_if(.., |letter| is_selected(letter)).collect()
@@ -287,6 +329,8 @@ impl Queue {
     /// Sends `letters` back to the subscription's topic. After Kafka acknowledges a record, the consumer's database
     /// stores the redrive. A receiver also retries their waiting events, and then the events behind them.
     pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        self.mark_resolved().await?;
+
         // Import before sending. A later import could block a key again after a 1.2.0 replica has applied the copy.
         if self.is_receiver {
             let originals = self.originals(letters);
@@ -315,12 +359,73 @@ impl Queue {
 
     /// Discards the events permanently, and unblocks their aggregates.
     pub async fn discard(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        self.mark_resolved().await?;
         if !self.is_receiver {
             return self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await;
         }
 
         self.resolve_in_database(Action::Discard, letters, decider).await?;
         self.import_behind_letters(letters, decider).await
+    }
+
+    /// Writes the dead letters before the offsets `due` again, and marks every record that may expire.
+    pub(super) async fn renew(&mut self, subscription: &Subscription, due: &Offsets) -> Result<()> {
+        let topic = self.topic.clone();
+        let parked = expiry::parked(&self.client, subscription).await?;
+        let entries = self.select(|entry| entry.offset < due.get(&topic, entry.partition));
+        let mut to_copy = entries.clone();
+        to_copy.retain(|entry| !parked.contains(&(entry.partition, entry.offset)));
+
+        // The copies come first, so that a role which may not store marks loses no dead letter.
+        let mut safe = parked;
+        for batch in Vec::from_iter(batches(&to_copy)) {
+            let letters = self.load(batch).await?;
+            let mut copies = Vec::new();
+            for letter in &letters {
+                if let Some(loaded) = self.loaded.get(&letter.received.place()) {
+                    copies.push((letter, &loaded.omissions));
+                    safe.insert((letter.received.partition, letter.received.offset));
+                }
+            }
+            let outcome = renew(&self.kafka, &copies, TIMEOUT).await?;
+            if outcome.acks.iter().any(Option::is_none) {
+                let why = outcome.why().unwrap_or_default();
+                return Err(Error::Unfinished(format!(
+                    "{why}; check that the Kafka login has Write on that topic"
+                )));
+            }
+        }
+
+        self.mark_resolved().await?;
+        let mut marked = Vec::new();
+        for entry in &entries {
+            if safe.contains(&(entry.partition, entry.offset)) {
+                marked.push((entry.partition, entry.offset..entry.offset + 1));
+            }
+        }
+        if marked.is_empty() {
+            return Ok(());
+        }
+        expiry::mark(&self.client, &topic, &marked, &Positions::new(), MARKER).await
+    }
+
+    /// Marks the records that were resolved without a decision when the topic was read, so that they can expire.
+    async fn mark_resolved(&mut self) -> Result<()> {
+        let Some(Unmarked { ends, unresolved, late_copies }) = self.unmarked.take() else { return Ok(()) };
+
+        // Without a decision of its own, a late copy would be unresolved once its original has expired.
+        for copy in &late_copies {
+            copy.record(&self.client, &self.topic, Decider { why: "its original is resolved", ..MARKER })
+                .await?;
+        }
+
+        // The starts are read again, because Kafka may have deleted records before the reader reached them.
+        let starts = ranges::retained(&self.kafka, &self.topic).await?.start;
+        let mut read = Vec::new();
+        for (topic, partition, start) in starts.iter() {
+            read.push((partition, start..ends.get(topic, partition)));
+        }
+        expiry::mark(&self.client, &self.topic, &read, &unresolved, MARKER).await
     }
 
     /// Retries or skips the failed events of a 1.2.0 receiver that hold their keys, and imports their successors.

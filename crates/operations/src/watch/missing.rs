@@ -18,10 +18,6 @@ use crate::{
     dead_letters::{Subscription, index},
 };
 
-const RECORD_HEALED: &str = "
-    insert into dead_letter_decisions (action, topic, partition, record_offset, origin, by_whom, why)
-    values ('release', $2, $3, $4, $5, 'console', format('the event is in the inbox of %s', $1))";
-
 const RECORD_SKIP: &str = "
     insert into inbox_decisions (consumer, action, subject, event_id, by_whom, why)
     values ($1, 'skip', $2, $3, $4, $5)";
@@ -60,18 +56,11 @@ pub(super) async fn forget_resolved(
         return Ok(());
     }
 
+    let why = format!("the event is in the inbox of {}", session.consumer);
     for subscription in subscriptions(database, registration) {
         let topic = subscription.dead_letter_topic();
-        for index::Healed { partition, offset, origin } in
-            read_letters(session, kafka, &subscription).await?.healed
-        {
-            let values = [
-                (&topic as _, Type::TEXT),
-                (&partition as _, Type::INT4),
-                (&offset as _, Type::INT8),
-                (&origin as _, Type::TEXT),
-            ];
-            session.query(RECORD_HEALED, &values).await?;
+        for healed in read_letters(session, kafka, &subscription).await?.healed {
+            healed.record(session.client, &topic, Decider { who: "console", why: &why }).await?;
         }
     }
     Ok(watches::forget(session, &resolved).await?)

@@ -1,8 +1,8 @@
-//! Checks that the dead letters of watched consumers will not expire before an operator resolves them.
+//! Checks that the dead letters of watched consumers are retained for long enough.
 
 use std::time::Duration;
 
-use inbox::internal::watches::{self, Watch};
+use inbox::internal::watches;
 use messaging::{KafkaOptions, internal::topic_settings};
 use outbox::Error;
 use tokio_postgres::Client;
@@ -18,20 +18,14 @@ pub(super) async fn check(client: &Client, kafka: &KafkaOptions, report: &mut Re
     let watches = watches::all(client).await?;
     for watch in &watches {
         for topic in &watch.registration.topics {
-            check_retention(
-                watch,
-                &events::topic::dead_letter(topic, &watch.registration.consumer),
-                kafka,
-                report,
-            )
-            .await;
+            check_retention(&events::topic::dead_letter(topic, &watch.registration.consumer), kafka, report)
+                .await;
         }
     }
     Ok(!watches.is_empty())
 }
 
-async fn check_retention(watch: &Watch, topic: &str, kafka: &KafkaOptions, report: &mut Report) {
-    let consumer = &watch.registration.consumer;
+async fn check_retention(topic: &str, kafka: &KafkaOptions, report: &mut Report) {
     match topic_settings(kafka, topic, TIMEOUT).await {
         Err(error) => report.warning(
             format_args!("the retention of {topic} was not checked: {}", telemetry::chain(&error)),
@@ -40,12 +34,6 @@ async fn check_retention(watch: &Watch, topic: &str, kafka: &KafkaOptions, repor
         Ok(found) if found.is_compacted || found.min_retention < MIN_RETENTION => report.problem(
             format_args!("{topic} can delete the dead letters of skipped events within three days"),
             "set its cleanup.policy to delete, raise its retention.ms, and set its retention.bytes to -1",
-        ),
-        Ok(found) if watch.missing_for > found.min_retention / 2 => report.problem(
-            format_args!(
-                "an unresolved dead letter of {consumer} has used up half of the retention of {topic}"
-            ),
-            format_args!("brewctl dlq list --of {consumer}, and redrive or discard it"),
         ),
         Ok(_) => report.ok(format_args!("{topic} retains the dead letters of skipped events")),
     }
