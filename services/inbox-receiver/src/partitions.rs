@@ -28,8 +28,10 @@ pub(crate) struct Partitions<'a> {
     assigned: BTreeMap<Partition, Assigned>,
     rebalances: usize,
     topic_ids: BTreeMap<String, u128>,
-    /// librdkafka keeps the old topic's offsets and leader epochs, so the member must be replaced.
-    pub(crate) has_recreated_topic: bool,
+    /// The offset that librdkafka had reached in each partition at its latest seek or survey. It outlasts a revocation.
+    fetch_offsets: BTreeMap<TopicPartition, i64>,
+    /// Whether librdkafka has state that a seek does not clear. See [`Self::check_member`].
+    pub(crate) needs_new_member: bool,
 }
 
 struct Assigned {
@@ -88,7 +90,8 @@ impl<'a> Partitions<'a> {
             assigned: BTreeMap::new(),
             rebalances: 0,
             topic_ids: BTreeMap::new(),
-            has_recreated_topic: false,
+            fetch_offsets: BTreeMap::new(),
+            needs_new_member: false,
         }
     }
 
@@ -141,15 +144,40 @@ impl<'a> Partitions<'a> {
         active.all(|assigned| assigned.last_survey.is_some_and(|survey| survey.started_at >= time))
     }
 
+    /// Asks for a new member in two cases:
+    ///
+    /// - The topic was recreated. librdkafka keeps the old topic's offsets and leader epochs.
+    /// - The partition needs a seek, and retention has deleted the offset that librdkafka was fetching. librdkafka may
+    ///   then be looking up the log's start. It would repeat that lookup after the seek, and the resulting step back
+    ///   would look like a truncation. `auto.offset.reset=error` prevents the lookup, but hides where a truncation ends.
+    fn check_member(&mut self, name: &TopicPartition, log: &PartitionLog, delivery: &Delivery) {
+        if let Some(id) = log.topic_id {
+            self.needs_new_member |= *self.topic_ids.entry(name.topic.clone()).or_insert(id) != id;
+        }
+
+        let Some(offset) = self.fetch_offsets.get_mut(name) else { return };
+        if let Some(window) = delivery.lanes.window(name) {
+            *offset = window.next_offset;
+        } else if self.assigned.contains_key(name) {
+            self.needs_new_member |= *offset < log.start;
+        } else if *offset >= log.start {
+            self.fetch_offsets.remove(name);
+        }
+    }
+
     pub(crate) fn surveyed(&mut self, survey: &Survey, delivery: &mut Delivery) {
         for (name, log) in &survey.logs {
-            if let Some(id) = log.topic_id {
-                self.has_recreated_topic |= *self.topic_ids.entry(name.topic.clone()).or_insert(id) != id;
-            }
+            self.check_member(name, log, delivery);
         }
-        if self.has_recreated_topic {
+        if self.needs_new_member {
             self.deactivate_all(delivery);
             return;
+        }
+
+        // librdkafka can drop a pause or a resume that races with the start of fetching. It also forgets a pause if the
+        // partition is missing from its metadata during a seek.
+        for (name, assigned) in &self.assigned {
+            let _repeated_anyway = self.member.set_paused(name, assigned.is_paused);
         }
 
         let has_unread_records = survey.logs.iter().any(|(name, log)| {
@@ -169,10 +197,7 @@ impl<'a> Partitions<'a> {
             }
 
             let has_shrunk = log.end < std::mem::replace(&mut assigned.known_end, window.next_offset);
-            if !assigned.is_paused {
-                // librdkafka can drop a resume that races with the start of fetching.
-                let _repeated_anyway = self.member.set_paused(name, false);
-            } else if has_shrunk {
+            if assigned.is_paused && has_shrunk {
                 // No fetch notices the truncation of a paused partition.
                 assigned.truncated_at = Some(log.start);
                 assigned.deactivate(name, delivery);
@@ -198,6 +223,7 @@ impl<'a> Partitions<'a> {
             return;
         };
         assigned.truncated_at = None;
+        self.fetch_offsets.insert(TopicPartition::clone(&name), offset);
         if let Err(error) = self.member.seek(&name, offset) {
             tracing::warn!(error = telemetry::chain(&error), "failed to start reading a partition; retrying");
             assigned.deactivate(&name, delivery);

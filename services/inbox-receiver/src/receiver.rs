@@ -147,7 +147,7 @@ impl<'a> Receiver<'a> {
                 () = &mut timer => {}
             }
             self.is_stopping |= shutdown.is_cancelled()
-                || self.partitions.has_recreated_topic
+                || self.partitions.needs_new_member
                 || self.member.is_denial_check_due();
         }
 
