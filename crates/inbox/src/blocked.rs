@@ -16,6 +16,7 @@ use sea_orm::{
 
 use crate::{
     Arrival, Error,
+    old_holds::original_offset,
     text::{Escapes, escape_text},
 };
 
@@ -56,9 +57,17 @@ pub(crate) async fn find_blockers(
         let key = (place.topic.clone(), aggregate.clone());
         let Some(dead_letters) = aggregates.get_mut(&key) else { continue };
         let position = (place.partition, place.offset);
-        let earliest = dead_letters.range((place.partition, i64::MIN)..position).next();
+        // A negative offset is from a deleted topic, in which the aggregate may have had another partition.
+        let earlier = dead_letters.iter().filter(|((partition, offset), _)| {
+            *offset < place.offset && (*partition == place.partition || *offset < 0)
+        });
+        let earliest = earlier.min_by_key(|((_, offset), _)| *offset);
         *blocker = earliest.map(|((partition, offset), outbox_id)| Blocker {
-            place: Place { topic: place.topic.clone(), partition: *partition, offset: *offset },
+            place: Place {
+                topic: place.topic.clone(),
+                partition: *partition,
+                offset: original_offset(*offset),
+            },
             outbox_id: *outbox_id,
         });
         if blocker.is_some() {
@@ -133,7 +142,7 @@ pub async fn held_offsets(
     let sql =
         "select record_offset, array_position($2::text[], aggregate_id) - 1 as index from dead_letter_waits
                 where consumer = $1 and aggregate_id = any ($2::text[])
-                  and topic = $3 and partition = $4 and record_offset <= $5
+                  and topic = $3 and partition = $4 and record_offset between 0 and $5
                 order by record_offset limit $6";
     let values: [Value; 6] = [
         consumer.into(),

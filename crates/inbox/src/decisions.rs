@@ -7,7 +7,7 @@ use database::Decider;
 use events::{Envelope, Place};
 use tokio_postgres::{Client, Row};
 
-use crate::{Error, text::stored_text};
+use crate::{Error, old_holds::SHIFT, text::stored_text};
 
 /// An operator's decision about a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,13 +81,15 @@ pub async fn record_decision(
 ) -> Result<(), Error> {
     let source = dead_letter.event.map_or("", |event| event.source.as_str());
     let source = stored_text(client, source).await?;
+    let aggregate = dead_letter.event.map_or("", |event| event.aggregate_id.as_str());
+    let aggregate = stored_text(client, aggregate).await?;
 
     let tx = database::session::begin(client).await?;
     if action == Action::Discard {
-        let first = dead_letter.first_place;
-        let sql = "delete from dead_letter_waits
-                    where consumer = $1 and topic = $2 and partition = $3 and record_offset = $4";
-        tx.execute(sql, &[&consumer, &first.topic, &first.partition, &first.offset]).await?;
+        let Place { topic, partition, offset } = dead_letter.first_place;
+        let outbox_id = dead_letter.event.map(|event| event.outbox_id.0).filter(|id| *id != 0);
+        let sql = include_str!("../sql/discard_waits.sql");
+        tx.execute(sql, &[&consumer, topic, partition, offset, &outbox_id, &aggregate, &SHIFT]).await?;
         if let Some(event) = dead_letter.event {
             let discard = include_str!("../sql/discard.sql");
             tx.execute(discard, &[&event.outbox_id.0, &source, &event.event_id.0, &consumer]).await?;

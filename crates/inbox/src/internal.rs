@@ -7,7 +7,8 @@ use database::internal::with_incarnation;
 pub use crate::{
     blocked::held_offsets,
     event_id::id_in,
-    offsets::{count_gaps, describe_gap, record_gap},
+    offsets::{StoredOffset, count_gaps, describe_gap, record_gap, store_topic_id},
+    old_holds::{OldHolds, make_holds_old, original_offset},
     pruning_problem::TOPIC_RETENTION_FIX,
     session::{Parameters, Session, Statements},
     stamps::{Stamp, has_stamps, store_stamps},

@@ -25,6 +25,7 @@ mod identity;
 #[doc(hidden)]
 pub mod internal;
 mod offsets;
+mod old_holds;
 mod prune;
 mod pruning_problem;
 mod session;

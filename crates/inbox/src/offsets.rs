@@ -1,8 +1,11 @@
 //! Stores the offset up to which a consumer group has applied each Kafka partition's records. A consumer uses these
-//! offsets to detect that its database was restored from a backup.
+//! offsets to detect that its database was restored from a backup, or that a topic was recreated.
 
 use events::Place;
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement, Value};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, FromQueryResult, Statement, Value};
+use uuid::Uuid;
+
+const RECREATED_GAP: &str = "the topic was recreated, so the unread records of the old one are lost";
 
 /// Whether `inbox_offsets` exists and this role may use it. The table is missing from an inbox created by version
 /// 1.0.0.
@@ -15,11 +18,44 @@ pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr>
     Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
 }
 
-/// Checks and advances the stored offsets. Each entry of `steps` describes one partition: the position that its stored
-/// offset should already have reached, and the next offset to store. `steps` must be sorted by topic, and then by
-/// partition.
+/// What `inbox_offsets` had for one partition.
+#[derive(FromQueryResult)]
+pub struct StoredOffset {
+    /// 0 if the partition had no row.
+    stored: i64,
+    topic_id: Option<Uuid>,
+    can_store_topic_id: bool,
+    has_restarted: bool,
+}
+
+impl StoredOffset {
+    /// The next offset to apply in the topic with the id `topic_id`.
+    #[must_use]
+    pub fn offset_in(&self, topic_id: Option<u128>) -> i64 {
+        if self.is_of_other_topic(topic_id) { 0 } else { self.stored }
+    }
+
+    /// Whether the topic was recreated, and nothing of the new one with the id `topic_id` has been applied.
+    #[must_use]
+    pub fn is_at_new_start(&self, topic_id: Option<u128>) -> bool {
+        self.is_of_other_topic(topic_id) || (self.has_restarted && self.stored == 0)
+    }
+
+    /// Whether the row needs [`store_topic_id`].
+    #[must_use]
+    pub fn lacks(&self, topic_id: u128) -> bool {
+        self.can_store_topic_id && self.topic_id != Some(Uuid::from_u128(topic_id))
+    }
+
+    fn is_of_other_topic(&self, topic_id: Option<u128>) -> bool {
+        self.topic_id.zip(topic_id).is_some_and(|(stored, current)| stored.as_u128() != current)
+    }
+}
+
+/// Advances the stored offsets. Each entry of `steps` describes one partition: the position that its stored offset
+/// should already have reached, and the next offset to store. `steps` must be sorted by topic, and then by partition.
 ///
-/// Returns the stored positions that are lower than expected. If there are any, the caller must roll back.
+/// Returns what was stored before, for each step. If an offset was lower than expected, the caller must roll back.
 ///
 /// # Errors
 /// Returns an error if the statement fails.
@@ -28,7 +64,7 @@ pub async fn advance_offsets(
     consumer: &str,
     group: &str,
     steps: Vec<(Place, i64)>,
-) -> Result<Vec<Place>, DbErr> {
+) -> Result<Vec<StoredOffset>, DbErr> {
     if steps.is_empty() {
         return Ok(Vec::new());
     }
@@ -37,16 +73,33 @@ pub async fn advance_offsets(
         true => include_str!("../sql/check_offsets.sql"),
         false => include_str!("../sql/advance_offsets.sql"),
     };
-    let (topics, partitions, expected, next): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
-        steps.into_iter().map(|(place, next)| (place.topic, place.partition, place.offset, next)).collect();
-    let values: [Value; 6] =
-        [consumer.into(), group.into(), topics.into(), partitions.into(), expected.into(), next.into()];
+    let (topics, partitions, next): (Vec<_>, Vec<_>, Vec<_>) =
+        steps.into_iter().map(|(place, next)| (place.topic, place.partition, next)).collect();
+    let values: [Value; 5] = [consumer.into(), group.into(), topics.into(), partitions.into(), next.into()];
     let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
-    let place = |row: &sea_orm::QueryResult| {
-        let (topic, partition) = (row.try_get("", "topic")?, row.try_get("", "partition")?);
-        Ok(Place { topic, partition, offset: row.try_get("", "stored")? })
-    };
-    rows.iter().map(place).collect()
+    rows.iter().map(|row| StoredOffset::from_query_result(row, "")).collect()
+}
+
+/// Stores the topic's id beside the offsets of `partitions`. Returns true if the topic was recreated. Each of its
+/// partitions then has the offset 0 and a gap.
+pub async fn store_topic_id(
+    tx: &impl ConnectionTrait,
+    consumer: &str,
+    group: &str,
+    topic: &str,
+    topic_id: u128,
+    partitions: Vec<i32>,
+) -> Result<bool, DbErr> {
+    let sql = include_str!("../sql/store_topic_id.sql");
+    let id = Uuid::from_u128(topic_id);
+    let values: [Value; 6] =
+        [consumer.into(), group.into(), topic.into(), id.into(), partitions.into(), RECREATED_GAP.into()];
+    let restarted =
+        tx.query_one_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    if restarted.is_some() {
+        tracing::error!(topic, "{RECREATED_GAP}");
+    }
+    Ok(restarted.is_some())
 }
 
 /// The text that operators see for offsets that expired unread.

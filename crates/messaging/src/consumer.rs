@@ -8,6 +8,7 @@ mod apply;
 mod context;
 pub(crate) mod manual;
 mod source;
+mod topic_ids;
 pub(crate) mod tracking;
 pub(crate) mod waiting;
 
@@ -303,7 +304,8 @@ impl Consumer {
             let _stop_all_members = shutdown.clone().drop_guard();
             let mut total = Consumption::default();
             loop {
-                // A member whose certificates have changed stops as it would at shutdown, and is then replaced.
+                // A member stops as it would at shutdown, and is then replaced, if its certificates have changed or one
+                // of its topics was recreated.
                 let stop = shutdown.child_token();
                 let outdated = member.source.until_outdated().map(|()| stop.cancel());
                 total = tokio::select! {

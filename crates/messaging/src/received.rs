@@ -47,6 +47,14 @@ impl Received {
         first_place(&self.headers, self.place())
     }
 
+    /// The position that the record's first redrive has named. Unlike [`Self::first_place`], it can be after the
+    /// record's own position, as in a recreated topic.
+    #[must_use]
+    pub fn redriven_from(&self) -> Option<Place> {
+        let original: Place = self.header(header::REDRIVEN_FROM)?.parse().ok()?;
+        (original.topic == self.topic && original.partition == self.partition).then_some(original)
+    }
+
     /// The value of the `outbox-id` header, if it is present and an integer.
     #[must_use]
     pub fn outbox_id(&self) -> Option<i64> {

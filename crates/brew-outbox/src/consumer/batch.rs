@@ -5,6 +5,7 @@ use std::{
     time::Instant,
 };
 
+use inbox::internal::OldHolds;
 use messaging::{
     ApplyError, HeldBack, Processing, Progress, Step,
     internal::{BatchError, Culprit},
@@ -100,6 +101,7 @@ pub(super) struct Decoded<E> {
     pub(super) event: E,
     pub(super) place: Place,
     pub(super) first_place: Place,
+    pub(super) redriven_from: Option<Place>,
 }
 
 impl Consumer {
@@ -185,6 +187,7 @@ impl Consumer {
             event,
             place: record.place(),
             first_place: record.first_place(),
+            redriven_from: record.redriven_from(),
         }))
     }
 
@@ -282,6 +285,15 @@ impl Consumer {
 
     /// Records a dead letter in the inbox, so that it blocks the later events of its aggregate.
     async fn block_aggregate(&self, record: Received) -> Result<(), ApplyError> {
+        if let Some((from, aggregate)) = record.redriven_from().zip(record.aggregate()) {
+            let old_holds = OldHolds::read(&self.db, self.name).await;
+            let old_holds = old_holds.map_err(|error| Failure::from(error).error)?;
+            // The record still has its hold from before the topic was recreated.
+            if old_holds.find(&from, aggregate, record.outbox_id().unwrap_or_default()).is_some() {
+                return Ok(());
+            }
+        }
+
         let noted = inbox::record_dead_letter(
             &self.db,
             self.name,

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use events::EventId;
 use inbox::internal::held_offsets;
 use messaging::{HeldBack, Offsets, Progress, RangeReader, Received, Step, internal::check_after};
 use tokio::time::{Instant, timeout_at};
@@ -28,8 +29,8 @@ pub(super) struct CatchUp<'a, H> {
     /// Steps that only verify the batch's offsets. A restore could otherwise remove a held record's predecessors.
     checks: Vec<Step>,
     deadline: Instant,
-    /// The original positions of the records that are no longer held.
-    freed: BTreeSet<Place>,
+    /// The records that are no longer held. A record from before the topic was recreated can have the same position.
+    freed: BTreeSet<(Place, EventId)>,
 }
 
 impl<'a, H: BatchHandler> CatchUp<'a, H> {
@@ -52,8 +53,7 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
         }
 
         held.retain(|one| {
-            Option::as_ref(&batch[one.position])
-                .is_none_or(|record| !self.freed.contains(&record.first_place))
+            Option::as_ref(&batch[one.position]).is_none_or(|record| !self.freed.contains(&identity(record)))
         });
     }
 
@@ -108,7 +108,7 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
             else {
                 return Err(Failure::retry("the database is behind the consumer"));
             };
-            self.freed.extend(accepted(batch, &held).into_iter().map(|one| one.first_place.clone()));
+            self.freed.extend(accepted(batch, &held).into_iter().map(identity));
             if let Some(first) = held.first() {
                 return Err(Failure::retry(&first.reason));
             }
@@ -121,13 +121,17 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
     }
 }
 
+fn identity<E>(record: &Decoded<E>) -> (Place, EventId) {
+    (record.first_place.clone(), record.envelope.event_id)
+}
+
 /// The aggregates with an accepted redriven copy, grouped by the batch's last position in their partition.
 fn redriven_aggregates<E>(
     batch: &[Arc<Option<Decoded<E>>>],
     held: &[HeldBack],
 ) -> BTreeMap<Place, Vec<String>> {
     let mut found: BTreeMap<Place, Vec<String>> = BTreeMap::new();
-    for copy in accepted(batch, held).into_iter().filter(|one| one.place != one.first_place) {
+    for copy in accepted(batch, held).into_iter().filter(|one| one.redriven_from.is_some()) {
         let mut places = batch.iter().flat_map(Arc::as_ref).map(|one| &one.place);
         let last =
             places.rfind(|place| place.topic == copy.place.topic && place.partition == copy.place.partition);

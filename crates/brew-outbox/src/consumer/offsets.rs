@@ -1,9 +1,11 @@
 //! Stores the consumer's offsets in its database as well as in Kafka, so that the consumer can detect a database
-//! restore. The protocol is explained in `messaging/src/consumer/tracking.rs`.
+//! restore or a recreated topic. The protocol is explained in `messaging/src/consumer/tracking.rs`.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use inbox::internal::{Stamp, count_gaps, has_stamps, record_gap, store_stamps};
+use inbox::internal::{
+    Stamp, StoredOffset, count_gaps, has_stamps, make_holds_old, record_gap, store_stamps, store_topic_id,
+};
 use messaging::{
     Offsets, Progress, Step,
     internal::{Stamps, gap_of, report_gaps, stamps_of},
@@ -45,8 +47,8 @@ impl Consumer {
         }
     }
 
-    /// Stores each partition's new offset from `steps`. If the database has lost transactions, this returns the offsets
-    /// from which to read again, and the caller must roll back `tx`.
+    /// Stores each partition's new offset from `steps`. If the database has lost transactions or a topic was
+    /// recreated, this returns the offsets from which to read again, and the caller must roll back `tx`.
     pub(super) async fn take_steps(
         &self,
         tx: &DatabaseTransaction,
@@ -73,18 +75,58 @@ impl Consumer {
             };
             steps.iter().map(|step| (place(step), step.to)).collect()
         };
-        let behind = inbox::advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
-        if !behind.is_empty() {
-            if self.rewinds {
-                let offsets =
-                    behind.iter().map(|place| (place.topic.as_str(), place.partition, place.offset));
-                return Ok(Some(offsets.collect()));
+        let stored = inbox::advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
+
+        let mut behind = Vec::new();
+        let mut must_overwrite = false;
+        for (step, stored) in steps.iter().zip(&stored) {
+            let offset = stored.offset_in(step.topic_id);
+            if offset >= step.from {
+                continue;
             }
+            if self.rewinds || stored.is_at_new_start(step.topic_id) {
+                behind.push((step.topic.as_str(), step.partition, offset));
+            } else {
+                must_overwrite = true;
+            }
+        }
+        if !behind.is_empty() {
+            return Ok(Some(Offsets::from_iter(behind)));
+        }
+
+        let has_recreated_topic = self.store_topic_ids(tx, steps, &stored).await?;
+        if must_overwrite || has_recreated_topic {
             inbox::advance_offsets(tx, self.name, group, advances(|_| 0)).await?;
         }
 
         store_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.new)).await?;
         Ok(None)
+    }
+
+    /// Stores the topic ids that the rows in `stored` lack. Returns true if that has reset a recreated topic's offsets.
+    async fn store_topic_ids(
+        &self,
+        tx: &DatabaseTransaction,
+        steps: &[Step],
+        stored: &[StoredOffset],
+    ) -> Result<bool, DbErr> {
+        let mut lacking = BTreeMap::<(&str, u128), Vec<i32>>::new();
+        for (step, stored) in steps.iter().zip(stored) {
+            if let Some(id) = step.topic_id.filter(|id| stored.lacks(*id)) {
+                lacking.entry((step.topic.as_str(), id)).or_default().push(step.partition);
+            }
+        }
+
+        let mut has_recreated_topic = false;
+        for ((topic, id), partitions) in lacking {
+            let is_recreated =
+                store_topic_id(tx, self.name, &self.options.group, topic, id, partitions).await?;
+            if is_recreated && self.options.dead_letter_aggregates_wait {
+                make_holds_old(tx, self.name, topic).await?;
+            }
+            has_recreated_topic |= is_recreated;
+        }
+        Ok(has_recreated_topic)
     }
 
     pub(super) async fn take_steps_alone(&self, steps: &[Step]) -> Result<Progress, DbErr> {

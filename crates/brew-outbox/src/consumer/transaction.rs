@@ -2,13 +2,13 @@
 
 use std::sync::OnceLock;
 
-use inbox::Arrival;
+use inbox::{Arrival, internal::OldHolds};
 use messaging::{Offsets, Step};
-use sea_orm::ConnectionTrait;
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 use telemetry::spans::statements_under;
 
 use super::{
-    Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, batch::Decoded, isolation::LockTimeout,
+    Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, Place, batch::Decoded, isolation::LockTimeout,
 };
 
 #[derive(Clone, Copy)]
@@ -48,7 +48,10 @@ impl Consumer {
 
         // 2. Insert the events' ids into the inbox. crates/inbox/src/lib.rs runs accept.sql, with its ON CONFLICT.
         let waits = self.options.dead_letter_aggregates_wait;
-        let arrivals = records.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits));
+        let old_places = self.old_places(&tx, records).await.map_err(Failure::of_own_statement)?;
+        let arrivals = records.iter().zip(&old_places).map(|(one, old_place)| {
+            Arrival::new(&one.envelope, old_place.as_ref().unwrap_or(&one.first_place), waits)
+        });
         let accepted = inbox::accept(&tx, self.name, self.identity, &Vec::from_iter(arrivals)).await?;
         let new = (0..records.len()).filter(|at| accepted[*at] == Accepted::New);
         let events = Vec::from_iter(new.map(|at| (&envelopes[at], &records[at].event)));
@@ -73,5 +76,22 @@ impl Consumer {
         let convert = if events.is_empty() { Failure::of_own_statement } else { Failure::from };
         tx.commit().await.map_err(convert)?;
         Ok(Transacted::Committed(Committed { accepted, output, working_types: working_types.into_inner() }))
+    }
+
+    /// For each record that was redriven from before its topic was recreated, returns the position of its hold.
+    async fn old_places<E>(
+        &self,
+        tx: &DatabaseTransaction,
+        records: &[&Decoded<E>],
+    ) -> Result<Vec<Option<Place>>, DbErr> {
+        let is_any_redriven = records.iter().any(|one| one.redriven_from.is_some());
+        let holds = match is_any_redriven && self.options.dead_letter_aggregates_wait {
+            true => OldHolds::read(tx, self.name).await?,
+            false => OldHolds::default(),
+        };
+        let places = records.iter().map(|one| {
+            holds.find(one.redriven_from.as_ref()?, &one.envelope.aggregate_id, one.envelope.outbox_id.0)
+        });
+        Ok(places.collect())
     }
 }

@@ -64,7 +64,7 @@ pub(super) enum Applied {
     Behind(Offsets),
     /// The batch was abandoned, because a rebalance has revoked a partition that it or a waiting record may be from.
     Revoked,
-    /// Shutdown interrupted the batch. Its offsets are not committed.
+    /// Shutdown interrupted the batch, or a topic was recreated. Its offsets are not committed.
     Stopped,
 }
 
@@ -101,6 +101,11 @@ where
         F: Future<Output = Result<Progress, BatchError>>,
     {
         if self.prepare_offsets().await? {
+            return Ok(Applied::Stopped);
+        }
+        // librdkafka keeps the old topic's offsets and leader epochs, so the member must stop and be replaced.
+        if self.shutdown.run_until_cancelled(self.source.has_recreated_topic()).await != Some(false) {
+            self.shutdown.cancel();
             return Ok(Applied::Stopped);
         }
 

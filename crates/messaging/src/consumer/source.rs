@@ -20,6 +20,7 @@ use crate::{Error, KafkaOptions, Offsets, login::Login, native, survey::TopicPar
 use super::{
     ConsumeMode, ConsumerOptions, Step, backoff,
     context::{LastingError, MemberContext, Partitions},
+    topic_ids::TopicIds,
     tracking::{ExpectedOffsets, METADATA},
     waiting::{RETRY_BURST, Waiting},
 };
@@ -79,6 +80,7 @@ pub(super) struct Source {
     rewound: Partitions,
     /// The last stamp that the database has committed, for each partition with a held offset.
     stamps: BTreeMap<TopicPartition, i64>,
+    topic_ids: TopicIds,
     denied_at: OnceLock<Instant>,
     presumed_denied_until: Option<Instant>,
 }
@@ -136,6 +138,7 @@ impl Source {
             is_idle: false,
             rewound: Partitions::new(),
             stamps: BTreeMap::new(),
+            topic_ids: TopicIds::default(),
             denied_at: OnceLock::new(),
             presumed_denied_until: None,
         })
@@ -212,7 +215,7 @@ impl Source {
                     self.recent_batch_size = self.recent_batch_size.and(Some(0.0));
                     self.is_idle = true;
                     if mode == ConsumeMode::UntilIdle && !self.is_offset_check_due() && self.at_end().await? {
-                        let unchanged = self.expected().checks();
+                        let unchanged = self.with_topic_ids(self.expected().checks());
                         if self.checks(waiting) == unchanged {
                             return Ok(Collected::End);
                         }
@@ -342,6 +345,16 @@ impl Source {
         Ok(())
     }
 
+    /// Whether a topic was recreated since this member's first batch. Call it before each batch.
+    pub(super) async fn has_recreated_topic(&mut self) -> bool {
+        self.topic_ids.have_changed(&self.kafka, &self.options).await
+    }
+
+    fn with_topic_ids(&self, mut steps: Vec<Step>) -> Vec<Step> {
+        steps.iter_mut().for_each(|step| step.topic_id = self.topic_ids.get(&step.topic));
+        steps
+    }
+
     /// Whether another member may now own a waiting record, or one that would have to queue behind it.
     pub(super) fn may_have_lost(&self, waiting: &Waiting) -> bool {
         !waiting.is_empty() && self.inner.context().has_revocation.load(Relaxed)
@@ -369,7 +382,7 @@ impl Source {
         batch: &[Verbatim],
         waiting: &Waiting,
     ) -> Vec<Step> {
-        let mut steps = self.expected().steps_to(next);
+        let mut steps = self.with_topic_ids(self.expected().steps_to(next));
         for step in &mut steps {
             if !self.expected().is_reset(&step.topic, step.partition) {
                 let log_start = self.log_start(&step.topic, step.partition).unwrap_or_default();
@@ -383,7 +396,7 @@ impl Source {
     /// Returns the steps of an offset check. They also pass the transaction markers and gaps that no record follows.
     /// Call this only when every collected record is settled or waits.
     pub(super) fn checks(&self, waiting: &Waiting) -> Vec<Step> {
-        let mut steps = self.expected().checks();
+        let mut steps = self.with_topic_ids(self.expected().checks());
         let positions = self.positions();
         for step in &mut steps {
             if self.buffered.is_empty() && !self.expected().is_untracked(&step.topic, step.partition) {
@@ -489,7 +502,7 @@ impl Source {
                 topic,
                 partition,
                 offset,
-                "the database has lost applied events; reading them again"
+                "the database has lost applied events, or the topic was recreated; reading again"
             );
             self.expected().set(topic, partition, offset);
             self.rewound.insert((topic.to_owned(), partition));
@@ -509,6 +522,8 @@ impl Source {
         }
         self.buffered.clear();
         self.stamps.clear();
+        // Another member may have stored a newer topic id, which this one must not overwrite.
+        self.topic_ids.expire();
         self.next_offset_check = Instant::now();
         self.reassign(|_, _| true).map_err(Error::kafka("failed to rewind the partitions"))
     }

@@ -13,6 +13,9 @@
 //! A **gap** is a range of offsets that Kafka deleted before the consumer read them. The step that passes a gap carries
 //! it, so that one transaction stores both.
 //!
+//! The database also has each topic's id. An offset beside another id belongs to a deleted topic, and counts as 0. The
+//! consumer therefore returns to the start of the new topic. Its first step from there stores the new id, and a gap.
+//!
 //! While a record waits, its partition's offset stands still although later records are applied. The offset then cannot
 //! reveal a restore. Each transaction on that partition therefore stores a new **stamp** beside the offset, and checks
 //! that the database has the member's previous one.
@@ -33,6 +36,8 @@ pub struct Step {
     pub topic: String,
     /// The partition's number.
     pub partition: i32,
+    /// The id of the topic that the offsets belong to, if it is known.
+    pub topic_id: Option<u128>,
     /// The offset that the database must already have reached. If the database has no offset for the partition, its
     /// offset counts as 0.
     pub from: i64,
@@ -53,7 +58,15 @@ pub struct Stamps {
 
 impl Step {
     fn new(topic: &str, partition: i32, from: i64, to: i64) -> Self {
-        Self { topic: topic.to_owned(), partition, from, to, gap: None, stamps: Stamps::default() }
+        Self {
+            topic: topic.to_owned(),
+            partition,
+            topic_id: None,
+            from,
+            to,
+            gap: None,
+            stamps: Stamps::default(),
+        }
     }
 
     pub(super) fn only_renews_stamp(&self) -> bool {
@@ -96,7 +109,7 @@ pub fn stamps_of(step: &Step) -> Stamps {
 #[must_use]
 pub fn check_after(step: &Step) -> Step {
     let stamps = Stamps { expected: step.stamps.new, new: step.stamps.new };
-    Step { stamps, ..Step::new(&step.topic, step.partition, step.to, step.to) }
+    Step { topic_id: step.topic_id, stamps, ..Step::new(&step.topic, step.partition, step.to, step.to) }
 }
 
 /// The result of a transaction of a tracked consumer.

@@ -7,7 +7,7 @@ use std::{
 
 use events::{EventId, Place, header};
 use inbox::{
-    internal::{ID_IN_REASON, Session},
+    internal::{ID_IN_REASON, Session, original_offset},
     is_blocked_reason,
 };
 use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, internal::Verbatim};
@@ -46,7 +46,8 @@ pub(super) fn positions(holds: &[Row]) -> Result<BTreeSet<Position>> {
     holds
         .iter()
         .map(|row| {
-            Ok(Position { partition: row.try_get("partition")?, offset: row.try_get("record_offset")? })
+            let offset = original_offset(row.try_get("record_offset")?);
+            Ok(Position { partition: row.try_get("partition")?, offset })
         })
         .collect()
 }

@@ -46,7 +46,8 @@ impl Fixture {
 
         fixture.recreate_topic(new_partitions).await;
         assert_eq!(fixture.publish_and_drain(30, 31).await, Consumption { records: 2, dead_letters: 1 });
-        let letters = testkit::read(&format!("{}.restored.dlq", fixture.topic)).await;
+        let mut letters = testkit::read(&format!("{}.restored.dlq", fixture.topic)).await;
+        letters.sort_by_key(|letter| letter.outbox_id());
         (fixture, letters.into_iter().filter_map(DeadLetter::read).collect())
     }
 

@@ -1,0 +1,97 @@
+//! Notices that one of a member's topics was deleted and created again. librdkafka does not report that. It keeps its
+//! offset, and skips the new topic's records before it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use rdkafka::{
+    consumer::Consumer as _,
+    error::{
+        KafkaError,
+        RDKafkaErrorCode::{TopicAuthorizationFailed, UnknownTopicOrPartition},
+    },
+};
+use tokio::time::Instant;
+
+use super::ConsumerOptions;
+use crate::{Error, Group, KafkaOptions, group::TIMEOUT, native, plain_client::Plain};
+
+/// A batch starts only if the ids were checked this recently. librdkafka waits as long after a failed fetch, such as
+/// one from a deleted topic.
+const FRESH_FOR: Duration = Duration::from_millis(500);
+/// The time between checks while they fail, so that one silent broker does not stop the other partitions.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The ids of the topics that one librdkafka client has read.
+#[derive(Default)]
+pub(super) struct TopicIds {
+    /// A separate client, because the member's own requests wait behind its fetches.
+    client: Option<Group>,
+    ids: BTreeMap<String, u128>,
+    fresh_until: Option<Instant>,
+}
+
+impl TopicIds {
+    /// `None` if the topic has not been found, or if the broker has no topic ids.
+    pub(super) fn get(&self, topic: &str) -> Option<u128> {
+        self.ids.get(topic).copied()
+    }
+
+    /// Makes the next check ask Kafka.
+    pub(super) fn expire(&mut self) {
+        self.fresh_until = None;
+    }
+
+    /// Whether a topic has a new id. A failed check loses no record, because a later one still finds the change.
+    pub(super) async fn have_changed(&mut self, kafka: &KafkaOptions, options: &ConsumerOptions) -> bool {
+        let began = Instant::now();
+        if self.fresh_until > Some(began) {
+            return false;
+        }
+
+        let found = match self.fetch(kafka, options).await {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::warn!(error = telemetry::chain(&error), "failed to check the topics' ids; retrying");
+                self.fresh_until = Some(Instant::now() + RETRY_INTERVAL);
+                return false;
+            }
+        };
+
+        // A deleted topic can return at any time.
+        let is_complete = self.ids.keys().all(|topic| found.contains_key(topic));
+        self.fresh_until = is_complete.then_some(began + FRESH_FOR);
+        for (topic, id) in found {
+            if *self.ids.entry(topic.clone()).or_insert(id) != id {
+                tracing::warn!(topic, "the topic was recreated; joining the group again");
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn fetch(
+        &mut self,
+        kafka: &KafkaOptions,
+        options: &ConsumerOptions,
+    ) -> Result<BTreeMap<String, u128>, Error> {
+        let group = self.client.take().map_or_else(|| Group::new(kafka, &options.group), Ok)?;
+        let topics = options.topics.clone();
+        self.client.insert(group).client.run(move |client| describe(client, topics)).await
+    }
+}
+
+/// Omits the topics that are missing or denied, because the member still reads the others.
+fn describe(client: &Plain, topics: Vec<String>) -> Result<BTreeMap<String, u128>, Error> {
+    // Connection errors would pile up in the client's event queue.
+    while client.poll(Duration::from_millis(1)).is_some() {}
+
+    let mut ids = BTreeMap::new();
+    for topic in topics {
+        match native::topic_id(client.client(), &topic, TIMEOUT) {
+            Ok(id) => ids.extend(id.map(|id| (topic, id))),
+            Err(KafkaError::AdminOp(UnknownTopicOrPartition | TopicAuthorizationFailed)) => {}
+            Err(source) => return Err(Error::Kafka { context: "failed to describe a topic", source }),
+        }
+    }
+    Ok(ids)
+}
