@@ -23,6 +23,8 @@ pub(crate) fn order_created(order_id: OrderId, sku: &str, price_minor: i64) -> E
     Event::OrderCreated(OrderCreated {
         order_id,
         version: 1,
+        customer: None,
+        idempotency_key: None,
         lines: vec![line],
         total_minor: price_minor,
         currency: "EUR".to_owned(),

@@ -17,6 +17,9 @@ pub enum Error {
     /// The idempotency key was used for an order with a different body. Nothing was changed.
     #[error("idempotency_key: was used for another order; use a new key for a new order")]
     KeyReused,
+    /// The database may have lost orders, so a repeated request might not be recognised. Nothing was stored.
+    #[error("the database is being compared with Kafka; try again with the same idempotency key")]
+    RestorePending,
     /// The order's state machine refused the input. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refused),
@@ -62,6 +65,7 @@ impl From<Error> for Status {
             Error::Invalid(_) => Self::invalid_argument(text),
             Error::KeyReused | Error::Refused(_) => Self::failed_precondition(text),
             Error::NoOrder(_) => Self::not_found(text),
+            Error::RestorePending => Self::unavailable(text),
             Error::Database(source) if recovery::restore::is_fenced(source) => restore_check_pending(),
             Error::Database(source) | Error::Outbox(outbox::Error::Append(source)) => database_status(source),
             Error::Outbox(_)

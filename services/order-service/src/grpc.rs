@@ -21,18 +21,16 @@ use tonic::{Request, Response, Status};
 use crate::{
     Error,
     admission::{Admission, overloaded},
-    app::{cancel_order_as, get_order, list_orders},
+    app::{Placed, cancel_order_as, get_order, list_orders},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
     error::restore_check_pending,
     group_commit::GroupCommit,
+    restore_wait::{RESTORE_CHECK_WAIT, RestoreWait},
     watches::WatchedOrders,
 };
 
 const DEFAULT_PAGE: i32 = 20;
 const MAX_PAGE: i32 = 100;
-/// How long `CancelOrder` waits for the restore check to pass, for example just after the service has started. The
-/// restore check detects whether the database has lost transactions. If so, it rebuilds the lost data from Kafka.
-const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// The implementation of the gRPC `OrderService`.
 pub(crate) struct Orders {
@@ -54,6 +52,7 @@ pub(crate) struct Orders {
     pub(crate) watch_quota: Quota,
     /// The restore check that `CancelOrder` waits for. It is `None` if `orders.background` is off.
     pub(crate) restore_check: Option<recovery::restore::Monitor>,
+    pub(crate) restore_wait: Arc<RestoreWait>,
 }
 
 impl Orders {
@@ -63,6 +62,17 @@ impl Orders {
         self.call_quota.take(caller).zip(self.call_permits.try_acquire().ok()).ok_or_else(|| {
             overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))
         })
+    }
+
+    /// Places `new`. After a database restart or restore, waits for the restore check first.
+    async fn place(&self, new: NewOrder) -> Result<Placed, Error> {
+        match self.group_commit.place(new.clone()).await {
+            Err(Error::RestorePending) => {
+                self.shutdown.run_until_cancelled(self.restore_wait.wait()).await;
+                self.group_commit.place(new).await
+            }
+            result => result,
+        }
     }
 
     /// Returns order `id` if `caller` may see it. Another customer's order is reported as missing, so that customers
@@ -97,7 +107,7 @@ impl OrderService for Orders {
         let new =
             NewOrder::parse(caller.customer(body.customer)?, lines, body.idempotency_key, body.payment_token)
                 .map_err(Error::Invalid)?;
-        let placed = self.group_commit.place(new).await?;
+        let placed = self.place(new).await?;
         if !placed.replayed {
             self.admission.count_placed();
         }

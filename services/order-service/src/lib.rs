@@ -16,6 +16,7 @@ mod consumer;
 mod error;
 mod group_commit;
 mod grpc;
+mod restore_wait;
 mod serve;
 mod sweeper;
 mod watches;

@@ -25,6 +25,7 @@ use crate::{
     group_commit::GroupCommit,
     grpc::Orders,
     internal::Config,
+    restore_wait::RestoreWait,
     settings::{RelaySettings, Settings},
     store::{pipeline::stall_s, sagas::oldest_open_age_s},
     sweeper::Sweeper,
@@ -54,6 +55,8 @@ pub async fn run(
     let watched = WatchedOrders::default();
     let watch_interval = Duration::from_millis(settings.grpc.watch_interval_ms.get());
     service.tasks.spawn("watched orders", watched.clone().run(db.clone(), watch_interval, stop.clone()));
+    let restore_wait = Arc::new(RestoreWait::default());
+    service.tasks.spawn("restore wait", Arc::clone(&restore_wait).run(db.clone(), stop.clone()));
     if settings.relay.in_process {
         start_relay(&mut service, &settings, added.relay.upkeep)?;
     }
@@ -66,6 +69,7 @@ pub async fn run(
     let orders = Orders {
         guard: guard.clone(),
         restore_check,
+        restore_wait,
         db: db.clone(),
         gate: Arc::clone(&gate),
         topic: topic.clone(),

@@ -1,6 +1,6 @@
 //! The coffee shop's events, ids and topics.
 //!
-//! Amounts are in the currency's minor unit, such as cents. No event contains personal data.
+//! Amounts are in the currency's minor unit, such as cents. Only `order.created` names the customer.
 
 mod ids;
 mod order;
@@ -264,8 +264,8 @@ mod tests {
         }
     }
 
-    /// Older versions of order-service publish `order.created` without a payment token. Newer versions may add fields
-    /// that this version does not know.
+    /// Older versions of order-service publish `order.created` without a payment token, a customer or a key. Newer
+    /// versions may add fields that this version does not know.
     #[test]
     fn events_from_other_service_versions_can_be_deserialized() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],
@@ -274,6 +274,7 @@ mod tests {
             panic!("expected order.created");
         };
         assert_eq!(event.payment_token, "");
+        assert_eq!((event.customer, event.idempotency_key), (None, None));
         let newer = old.replace("\"version\":1", "\"version\":1,\"loyalty\":true");
         assert!(serde_json::from_str::<Event>(&newer).is_ok(), "fields of a later version are ignored");
     }

@@ -11,6 +11,11 @@ pub struct OrderCreated {
     pub order_id: OrderId,
     /// The order's version after this event, which is always 1.
     pub version: i64,
+    /// The customer who placed the order. Events up to version 1.6.0 lack it.
+    pub customer: Option<String>,
+    /// The key of the customer's request, by which order-service recognises a repeat after a database restore. It is no
+    /// secret, because it works only for this customer. Events up to version 1.6.0 lack it.
+    pub idempotency_key: Option<String>,
     /// The order's lines. Each SKU appears once.
     pub lines: Vec<OrderLine>,
     /// The total of all lines, in minor units.

@@ -163,7 +163,7 @@ impl<R: Rebuild> Check<'_, R> {
     async fn end_adoption(&self) -> Result<(), Error> {
         let tx = self.begin_step().await?;
         let data_lost = store::data_lost(&tx).await?;
-        self.rebuild.after_adoption(&tx, data_lost).await?;
+        self.rebuild.after_adoption(&tx, data_lost).await.map_err(Into::<ApplyError>::into)?;
         Ok(tx.commit().await?)
     }
 

@@ -71,12 +71,13 @@ pub trait Rebuild: Send + Sync {
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
     /// Runs after all [`Self::adopt`] calls and before the first [`Self::replay`] call. `data_lost` is true if `adopt`
-    /// restored at least one event, or if an interrupted check had already found a loss.
+    /// restored at least one event, or if an interrupted check had already found a loss. The tables now contain
+    /// every published decision, so this method may write to the outbox.
     fn after_adoption(
         &self,
         tx: &DatabaseTransaction,
         data_lost: bool,
-    ) -> impl Future<Output = Result<(), DbErr>> + Send;
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Applies events that the restore check has read again from the input topics. `events` has only the events
     /// whose ids were not in the inbox.

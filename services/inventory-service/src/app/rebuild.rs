@@ -3,7 +3,7 @@
 use events::{Envelope, Event};
 use messaging::Delivery;
 use recovery::restore::{Rebuild, record_finding};
-use sea_orm::{DatabaseTransaction, DbErr};
+use sea_orm::DatabaseTransaction;
 
 use super::apply_orders::apply;
 use crate::{Error, domain::Reservation, store};
@@ -30,7 +30,7 @@ impl Rebuild for Rebuilder {
         Ok(true)
     }
 
-    async fn after_adoption(&self, tx: &DatabaseTransaction, _data_lost: bool) -> Result<(), DbErr> {
+    async fn after_adoption(&self, tx: &DatabaseTransaction, _data_lost: bool) -> Result<(), Error> {
         for (sku, shortfall) in store::corrections::apply(tx).await? {
             let finding = format!("a restock of at least {shortfall} was lost; that amount was booked again");
             record_finding(tx, &sku.0, &finding).await?;

@@ -203,6 +203,8 @@ mod tests {
         Event::OrderCreated(OrderCreated {
             order_id: ID,
             version: 1,
+            customer: None,
+            idempotency_key: None,
             lines,
             total_minor: 100,
             currency,

@@ -102,6 +102,8 @@ pub(crate) fn order(number: i64, lines: &[(&str, i32)]) -> Order {
     let created = OrderCreated {
         order_id,
         version: 1,
+        customer: None,
+        idempotency_key: None,
         lines: lines.collect(),
         total_minor: 100,
         currency: "EUR".to_owned(),

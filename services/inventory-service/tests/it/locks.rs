@@ -21,6 +21,8 @@ fn created<const N: usize>(number: i64, skus: [&str; N]) -> Event {
     Event::OrderCreated(OrderCreated {
         order_id: OrderId(number),
         version: 1,
+        customer: None,
+        idempotency_key: None,
         lines: skus.map(line).to_vec(),
         total_minor: 200,
         currency: "EUR".to_owned(),

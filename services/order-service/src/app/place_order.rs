@@ -33,7 +33,8 @@ pub struct Placed {
 ///
 /// # Errors
 /// Returns [`Error::KeyReused`] if the idempotency key was used with a different body, and [`Error::Invalid`] if a SKU
-/// is not on the menu. Also returns an error if a query fails.
+/// is not on the menu. Returns [`Error::RestorePending`] while the database may lack orders that Kafka has. Also
+/// returns an error if a query fails.
 ///
 /// Nothing is stored after an error, unless the connection was lost during the commit. In that case the outcome is
 /// unknown, and the caller should repeat the request with the same idempotency key.
@@ -93,7 +94,8 @@ pub(crate) async fn place_orders(
             placings.push(Placing { order, key, fingerprint: new.fingerprint(), trace });
         }
     }
-    let inserted = store::orders::insert(&tx, &placings, answer_timeout).await?;
+    let inserted =
+        store::orders::insert(&tx, &placings, answer_timeout).await?.ok_or(Error::RestorePending)?;
 
     let mut orders = BTreeMap::new();
     let mut events = Vec::new();
@@ -121,10 +123,10 @@ async fn insert_order(
     trace: &BTreeMap<String, String>,
     answer_timeout: Duration,
 ) -> Result<Insertion, Error> {
-    for key in &stored_keys(new) {
+    for key in &new.stored_keys() {
         let placing = Placing { order: priced.clone(), key, fingerprint: new.fingerprint(), trace };
-        let mut inserted = store::orders::insert(tx, slice::from_ref(&placing), answer_timeout).await?;
-        if let Some(inserted) = inserted.remove(key) {
+        let inserted = store::orders::insert(tx, slice::from_ref(&placing), answer_timeout).await?;
+        if let Some(inserted) = inserted.ok_or(Error::RestorePending)?.remove(key) {
             return Ok(Insertion::New(inserted));
         }
         if let Some(placed) = find_repeat(tx, new).await? {
@@ -136,9 +138,9 @@ async fn insert_order(
 
 /// Returns the order that the customer has already placed with this idempotency key. Fails if its body differs.
 async fn find_repeat(tx: &DatabaseTransaction, new: &NewOrder) -> Result<Option<Placed>, Error> {
-    for key in &stored_keys(new) {
+    for key in &new.stored_keys() {
         let earlier = store::orders::find_by_key(tx, key).await?;
-        if let Some((order, fingerprint)) = earlier.filter(|(order, _)| new.is_from(&order.customer)) {
+        if let Some((order, fingerprint)) = earlier.filter(|(order, _)| order.customer == new.customer()) {
             let is_repeat = new.repeats(&order, &fingerprint);
             return if is_repeat {
                 Ok(Some(Placed { order, replayed: true }))
@@ -148,10 +150,4 @@ async fn find_repeat(tx: &DatabaseTransaction, new: &NewOrder) -> Result<Option<
         }
     }
     Ok(None)
-}
-
-/// Different customers may use the same idempotency key, but the key column is unique. The first customer's key is
-/// stored unchanged, and a later customer's has that customer's name appended.
-fn stored_keys(new: &NewOrder) -> [String; 2] {
-    [new.idempotency_key().to_owned(), new.customer_scoped_key()]
 }

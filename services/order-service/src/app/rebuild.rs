@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use events::{Envelope, Event};
+use events::{Envelope, Event, OrderCreated};
 use messaging::Delivery;
 use recovery::restore::{Rebuild, record_finding};
 use sea_orm::{DatabaseTransaction, DbErr};
 
-use super::apply_answers::apply;
+use super::{
+    apply_answers::apply,
+    transitions::{Transitions, save_transitions},
+};
 use crate::{
     Error,
-    domain::{Input, OrderStatus},
+    domain::{Input, NewOrder, OrderStatus},
     store::{
-        restored,
+        orders, restored,
         sagas::{self, HistoryRow},
     },
 };
@@ -22,19 +25,78 @@ pub(crate) struct Rebuilder {
     pub(crate) answer_timeout: Duration,
 }
 
+impl Rebuilder {
+    /// Recreates a lost order under its customer's idempotency key. If the customer has two orders for that key, the
+    /// later one is a repeat that was accepted while the earlier one was lost. The earlier one then gets the key.
+    async fn restore(
+        &self,
+        tx: &DatabaseTransaction,
+        envelope: &Envelope,
+        order: &OrderCreated,
+    ) -> Result<(), DbErr> {
+        let id = order.order_id;
+        let unused_key = format!("recovered {}", id.0);
+        let Some(request) = NewOrder::from_event(order) else {
+            restored::insert(tx, envelope, order, &unused_key, self.answer_timeout).await?;
+            return record_finding(tx, &id.to_string(), "restored without its customer and idempotency key")
+                .await;
+        };
+
+        for key in &request.stored_keys() {
+            if restored::insert(tx, envelope, order, key, self.answer_timeout).await? {
+                return Ok(());
+            }
+            if let Some((other, _)) = orders::find_by_key(tx, key).await?
+                && other.customer == request.customer()
+            {
+                let (first, repeat) = (id.min(other.saga.order_id), id.max(other.saga.order_id));
+                restored::insert(tx, envelope, order, &unused_key, self.answer_timeout).await?;
+                restored::mark_repeat(tx, repeat, first, key).await?;
+                let finding =
+                    format!("repeats the request of {first}, and is cancelled if it is still pending");
+                return record_finding(tx, &repeat.to_string(), &finding).await;
+            }
+        }
+        // Only a manual change can have given the second form of the key to another customer.
+        restored::insert(tx, envelope, order, &unused_key, self.answer_timeout).await.map(drop)
+    }
+
+    /// Cancels the orders that repeat a recovered one. No order is confirmed before the restore check replays its
+    /// answers, so their payments are not captured yet.
+    async fn cancel_repeats(&self, tx: &DatabaseTransaction) -> Result<(), Error> {
+        let repeats = restored::pending_repeats(tx).await?;
+        if repeats.is_empty() {
+            return Ok(());
+        }
+
+        let before = sagas::lock(tx, repeats).await?;
+        let mut after = before.clone();
+        let mut transitions = Vec::new();
+        for (order_id, locked) in &mut after {
+            transitions.push(Transitions {
+                order_id: *order_id,
+                // A reason of its own would be unreadable for version 1.6.0.
+                steps: locked.saga.apply(Input::CancelRequested)?,
+                cause: "repeated_request".to_owned(),
+                event_id: None,
+                trace: locked.trace.clone(),
+            });
+        }
+        save_transitions(tx, &self.topic, &before, &after, &transitions).await
+    }
+}
+
 impl Rebuild for Rebuilder {
     type Error = Error;
 
     const UNRECOVERABLE: &str = "orders and cancellations that had not reached Kafka are lost, \
-        as are menu changes and operator decisions since the backup";
+        as are creation times, menu changes and operator decisions since the backup";
 
     async fn adopt(&self, tx: &DatabaseTransaction, lost: &Delivery) -> Result<bool, Error> {
         let (order_id, subject) = (lost.event.order_id(), &lost.envelope.aggregate_id);
         let Some(stored) = sagas::lock(tx, [order_id].into()).await?.remove(&order_id) else {
             let Event::OrderCreated(order) = &lost.event else { return Err(Error::NoOrder(subject.clone())) };
-            restored::insert(tx, &lost.envelope, order, self.answer_timeout).await?;
-            record_finding(tx, subject, "restored without its customer, idempotency key and creation time")
-                .await?;
+            self.restore(tx, &lost.envelope, order).await?;
             return Ok(true);
         };
 
@@ -70,8 +132,9 @@ impl Rebuild for Rebuilder {
         Ok(true)
     }
 
-    async fn after_adoption(&self, tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
-        restored::update_numbering(tx, data_lost).await
+    async fn after_adoption(&self, tx: &DatabaseTransaction, data_lost: bool) -> Result<(), Error> {
+        self.cancel_repeats(tx).await?;
+        Ok(restored::update_numbering(tx, data_lost).await?)
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {

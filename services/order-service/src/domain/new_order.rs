@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use events::Sku;
+use events::{OrderCreated, Sku};
 use sha2::{Digest, Sha256};
 
 use super::{Invalid, Order, PricedOrder};
@@ -82,6 +82,14 @@ impl NewOrder {
         Ok(Self { customer, lines, idempotency_key, payment_token })
     }
 
+    /// Returns the request that placed `order`, or `None` if the event lacks the customer or the idempotency key.
+    pub(crate) fn from_event(order: &OrderCreated) -> Option<Self> {
+        let lines =
+            order.lines.iter().map(|line| RequestedLine { sku: line.sku.clone(), quantity: line.quantity });
+        let (customer, key) = (order.customer.clone()?, order.idempotency_key.clone()?);
+        Self::parse(customer, lines.collect(), key, order.payment_token.clone()).ok()
+    }
+
     /// Returns the SKUs to look up on the menu.
     #[must_use]
     pub fn skus(&self) -> Vec<String> {
@@ -94,15 +102,15 @@ impl NewOrder {
         &self.idempotency_key
     }
 
-    /// Returns the idempotency key with the customer's name appended. This form is stored when another customer has
-    /// already used the same key. The result contains a space, which a client's key may not contain, so the two cannot
-    /// collide.
-    pub(crate) fn customer_scoped_key(&self) -> String {
-        format!("{} {}", self.idempotency_key, self.customer)
+    /// Returns the forms in which the idempotency key can be stored. Different customers may use the same key, but the
+    /// key column is unique. The first customer's key is stored unchanged, and a later customer's has that customer's
+    /// name appended. That form contains a space, which a client's key may not contain, so the two cannot collide.
+    pub(crate) fn stored_keys(&self) -> [String; 2] {
+        [self.idempotency_key.clone(), format!("{} {}", self.idempotency_key, self.customer)]
     }
 
-    pub(crate) fn is_from(&self, customer: &str) -> bool {
-        self.customer == customer
+    pub(crate) fn customer(&self) -> &str {
+        &self.customer
     }
 
     /// Returns whether this request has the same body as the request that placed `order`. `fingerprint` is the hash of
@@ -159,8 +167,15 @@ impl NewOrder {
             });
         }
         let currency = currency.ok_or_else(|| Invalid::new("lines", "must not be empty"))?;
-        let (customer, payment_token) = (self.customer, self.payment_token);
-        Ok(PricedOrder { customer, lines: priced, total_minor: total, currency, payment_token })
+        let Self { customer, idempotency_key, payment_token, .. } = self;
+        Ok(PricedOrder {
+            customer,
+            idempotency_key,
+            lines: priced,
+            total_minor: total,
+            currency,
+            payment_token,
+        })
     }
 }
 

@@ -10,6 +10,8 @@ use super::saga::{OrderStatus, PaymentAnswer, Saga, StockAnswer};
 pub struct PricedOrder {
     /// The customer who places the order.
     pub customer: String,
+    /// The idempotency key that the client sent.
+    pub idempotency_key: String,
     /// The products, with their quantities and unit prices.
     pub lines: Vec<OrderLine>,
     /// The total price of all lines, in minor units.
@@ -37,6 +39,8 @@ impl PricedOrder {
         let event = Event::OrderCreated(OrderCreated {
             order_id: id,
             version: saga.version,
+            customer: Some(self.customer.clone()),
+            idempotency_key: Some(self.idempotency_key),
             lines: self.lines.clone(),
             total_minor: saga.total_minor,
             currency: saga.currency.clone(),

@@ -50,8 +50,17 @@ impl ActiveModelBehavior for ActiveModel {}
 /// query for overdue orders uses that clock too. The `not exists` clause filters out repeated requests. With
 /// `on conflict` alone, each repeated request would waste a value of the order id sequence. The orders are inserted
 /// sorted by idempotency key, so that two batches cannot deadlock.
+///
+/// `restore` is a part of this statement to save a round trip. `restored::is_undecided` explains its condition. It sees
+/// `order_numbering` as it was before the statement's trigger.
 const INSERT: &str = "
-    with new as (
+    with restore as (
+        select exists (select from restore_check
+                        where incarnation is distinct from database_incarnation()
+                          and (data_lost or not exists (select from order_numbering n
+                                                         where n.incarnation = database_incarnation())))
+               as is_pending),
+    new as (
         select *
           from jsonb_to_recordset($1)
                as (key text, customer text, total_minor bigint, currency text, lines jsonb, trace jsonb, position int)),
@@ -61,7 +70,7 @@ const INSERT: &str = "
         select customer, 'pending', total_minor, currency, 1, key, ($2::bytea[])[position],
                now() + make_interval(secs => $3), trace, false
           from new
-         where not exists (select from orders where idempotency_key = key)
+         where not (select is_pending from restore) and not exists (select from orders where idempotency_key = key)
          order by key
             on conflict (idempotency_key) do nothing
         returning id, created_at, idempotency_key as key),
@@ -69,7 +78,7 @@ const INSERT: &str = "
         insert into order_lines (order_id, position, sku, quantity, unit_price_minor)
         select id, number, line ->> 'sku', (line -> 'quantity')::integer, (line -> 'unit_price_minor')::bigint
           from placed join new using (key), jsonb_array_elements(new.lines) with ordinality as lines(line, number))
-    select id, created_at, key from placed";
+    select is_pending, id, created_at, key from restore left join placed on true";
 
 /// An order to insert.
 pub(crate) struct Placing<'a> {
@@ -87,11 +96,14 @@ pub(crate) struct Inserted {
 
 /// Stores `orders` and their lines, and returns them by idempotency key. The keys must be distinct. Skips an order
 /// whose key is already in use. If an uncommitted transaction has inserted the same key, waits for that one first.
+///
+/// Returns `None` while the database may lack orders that Kafka has. The caller must then roll back, or the trigger's
+/// change to `order_numbering` would admit later orders.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
     orders: &[Placing<'_>],
     answer_timeout: Duration,
-) -> Result<BTreeMap<String, Inserted>, DbErr> {
+) -> Result<Option<BTreeMap<String, Inserted>>, DbErr> {
     let rows = (1..).zip(orders).map(|(position, Placing { order, key, trace, .. })| {
         serde_json::json!({
             "key": key, "customer": order.customer, "total_minor": order.total_minor, "currency": order.currency,
@@ -100,15 +112,18 @@ pub(crate) async fn insert(
     });
     let fingerprints: Vec<Vec<u8>> = orders.iter().map(|placing| placing.fingerprint.clone()).collect();
     let values = [rows.collect::<Json>().into(), fingerprints.into(), answer_timeout.as_secs_f64().into()];
-    let inserted = tx.query_all_raw(statement(INSERT, values)).traced("INSERT", "orders").await?;
-    inserted
-        .iter()
-        .map(|row| {
-            let inserted =
-                Inserted { id: OrderId(row.try_get("", "id")?), created_at: row.try_get("", "created_at")? };
-            Ok((row.try_get("", "key")?, inserted))
-        })
-        .collect()
+
+    let mut inserted = BTreeMap::new();
+    for row in tx.query_all_raw(statement(INSERT, values)).traced("INSERT", "orders").await? {
+        if row.try_get::<bool>("", "is_pending")? {
+            return Ok(None);
+        }
+        if let Some(key) = row.try_get::<Option<String>>("", "key")? {
+            let id = OrderId(row.try_get("", "id")?);
+            inserted.insert(key, Inserted { id, created_at: row.try_get("", "created_at")? });
+        }
+    }
+    Ok(Some(inserted))
 }
 
 /// Returns the order with the idempotency key `key`, and the fingerprint of its request.

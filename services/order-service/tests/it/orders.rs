@@ -35,7 +35,7 @@ async fn placed_order_is_stored_with_its_lines_and_its_outbox_event() {
         panic!("unexpected event type");
     };
     assert_eq!((event.order_id.to_string(), event.version, event.total_minor), (order.order_id, 1, 1120));
-    assert!(!row.get::<_, &str>(4).contains("ada"), "an event carries no personal data");
+    assert_eq!(event.customer.as_deref(), Some("ada"));
 }
 
 /// `ListOrders` returns the newest orders first.

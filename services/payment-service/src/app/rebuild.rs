@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use events::{Envelope, Event};
 use messaging::Delivery;
 use recovery::restore::Rebuild;
-use sea_orm::{DatabaseTransaction, DbErr};
+use sea_orm::DatabaseTransaction;
 
 use super::apply_orders::apply;
 use crate::{
@@ -48,8 +48,8 @@ impl Rebuild for Rebuilder {
         Ok(true)
     }
 
-    async fn after_adoption(&self, tx: &DatabaseTransaction, _data_lost: bool) -> Result<(), DbErr> {
-        store::payments::force_lookup(tx, None).await
+    async fn after_adoption(&self, tx: &DatabaseTransaction, _data_lost: bool) -> Result<(), Error> {
+        Ok(store::payments::force_lookup(tx, None).await?)
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {

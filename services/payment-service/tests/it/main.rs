@@ -102,6 +102,8 @@ fn ordered(order_id: OrderId, total_minor: i64) -> Event {
     Event::OrderCreated(OrderCreated {
         order_id,
         version: 1,
+        customer: None,
+        idempotency_key: None,
         lines: vec![],
         total_minor,
         currency,

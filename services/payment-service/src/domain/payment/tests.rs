@@ -11,6 +11,8 @@ fn created(total_minor: i64) -> Event {
     Event::OrderCreated(OrderCreated {
         order_id: ID,
         version: 1,
+        customer: None,
+        idempotency_key: None,
         lines: vec![],
         total_minor,
         currency,
