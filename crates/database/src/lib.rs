@@ -13,6 +13,7 @@ mod holders;
 pub mod internal;
 mod migrate;
 mod primary;
+mod reason;
 pub mod session;
 mod traced;
 
@@ -35,6 +36,7 @@ pub use failure::{Failure, failure};
 pub use gate::{Gate, Permit};
 pub use gauge::poll_gauge;
 pub use migrate::{Migration, await_schema, migrate, migrate_and_grant, migrate_at, revert};
+pub use reason::reason;
 
 /// An error from connecting to the database or migrating it.
 #[derive(Debug, thiserror::Error)]

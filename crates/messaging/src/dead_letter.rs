@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     Ack, Error, KafkaOptions, Producer, Received, Record, RefusedReason,
-    processing::{count_retry, trace_id_of},
+    processing::{count_retry, event_id_of, trace_id_of},
     verbatim::{Omissions, Verbatim},
 };
 
@@ -50,7 +50,8 @@ impl DeadLetters {
     /// Writes each record to its dead-letter topic, and removes the acknowledged ones from `letters`.
     ///
     /// A dead letter has the record's key, value and headers, plus headers for the reason, the time, the record's
-    /// position and the consumer. An aggregate's dead letters are written in the given order.
+    /// position and the consumer. An aggregate's dead letters are written in the given order. The reason is not logged,
+    /// because it can quote the record.
     ///
     /// # Errors
     /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them. Until all are
@@ -81,9 +82,9 @@ impl DeadLetters {
         let total = letters.len();
         let failure = self.try_write(letters, omissions, acks).await;
         DEAD_LETTERS.add((total - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
-        let Some((record, reason)) = letters.first() else { return Ok(()) };
+        let Some((record, _)) = letters.first() else { return Ok(()) };
         let place = R::borrow(record).place().to_string();
-        tracing::error!(place, reason, failure, left = letters.len(), "failed to write a dead letter");
+        tracing::error!(place, failure, left = letters.len(), "failed to write a dead letter");
         count_retry(&self.consumer, "dead_letter");
         Err(Error::DeadLetter(place))
     }
@@ -124,12 +125,13 @@ impl DeadLetters {
 
         let sender = spans::Sender::new(CLIENT_ID, self.options.first_broker());
         let mut acks = outcome.acks.iter().zip(&topics);
-        unwritten.retain(|(record, reason)| {
+        unwritten.retain(|(record, _)| {
             let Some((Some(ack), topic)) = acks.next() else { return true };
             let record = R::borrow(record);
             let trace_id = trace_id_of(record);
             let key = record.aggregate();
-            tracing::warn!(place = %record.place(), key, trace_id, reason, "record sent to the dead-letter topic");
+            let event_id = event_id_of(record);
+            tracing::warn!(place = %record.place(), event_id, key, trace_id, "record sent to the dead-letter topic");
             record_span(record, topic, *ack, &sender, started);
             false
         });
@@ -157,7 +159,7 @@ fn record_span(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender,
         partition: Some(ack.partition),
         offset: Some(ack.offset),
         key: &String::from_utf8_lossy(&record.key),
-        event_id: record.header(header::EVENT_ID).unwrap_or_default(),
+        event_id: &event_id_of(record).unwrap_or_default(),
     };
     let send = spans::Send { message, created: &created, sender, waited: None, error: None };
     let event_type = record.header(header::EVENT_TYPE).or_else(|| record.header(header::CLOUDEVENTS_TYPE));

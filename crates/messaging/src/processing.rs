@@ -7,13 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use events::{Envelope, Place, header};
+use events::{Envelope, EventId, Place, header};
 use opentelemetry::{
     KeyValue,
     metrics::{Counter, Gauge, Histogram},
     trace::TraceId,
 };
-use telemetry::{catalogue, context, internal::record_event_type, metrics, spans};
+use telemetry::{Reason, catalogue, context, internal::record_event_type, metrics, spans};
 use tracing::{Instrument, Span};
 
 use crate::{ApplyError, Received};
@@ -91,7 +91,10 @@ impl Processing {
         let first = self.spans.first().cloned().unwrap_or_else(Span::none);
         let applied = match tokio::time::timeout(APPLY_TIMEOUT, apply.instrument(first)).await {
             Ok(result) => result.map_err(Into::into),
-            Err(_) => Err(ApplyError::Unavailable(format!("timed out after {} s", APPLY_TIMEOUT.as_secs()))),
+            Err(_) => Err(ApplyError::Unavailable(Reason::plain(format!(
+                "timed out after {} s",
+                APPLY_TIMEOUT.as_secs()
+            )))),
         };
         match &applied {
             Ok(applied) => self.record_success(applied.iter().map(is_new)),
@@ -138,6 +141,13 @@ impl Processing {
 #[must_use]
 pub fn trace_id_of(record: &Received) -> Option<String> {
     trace_id(record.header(header::TRACEPARENT)?)
+}
+
+/// Returns the id of the event in `record`, for a log line or a span. A value other than a UUID may be a user's data.
+pub(crate) fn event_id_of(record: &Received) -> Option<String> {
+    // Debezium's outbox router writes the header `id`.
+    let names = [header::EVENT_ID, header::CLOUDEVENTS_ID, "id"];
+    names.into_iter().find_map(|name| record.header(name)?.parse().ok()).map(|id| EventId(id).to_string())
 }
 
 fn trace_id(traceparent: &str) -> Option<String> {

@@ -127,10 +127,11 @@ async fn apply_loans(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec
 /// Classifies a database error for the consumer. The consumer retries transient errors. A data error turns the record
 /// into a dead letter.
 fn classify_error(error: DbErr) -> ApplyError {
+    let reason = database::reason(&error);
     match database::failure(&error) {
-        Failure::Conflict => ApplyError::Conflict(error.to_string()),
-        Failure::Unavailable => ApplyError::Unavailable(error.to_string()),
-        Failure::Data => ApplyError::Data(error.to_string()),
+        Failure::Conflict => ApplyError::Conflict(reason),
+        Failure::Unavailable => ApplyError::Unavailable(reason),
+        Failure::Data => ApplyError::Data(reason),
     }
 }
 

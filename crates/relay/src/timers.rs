@@ -162,7 +162,7 @@ async fn fire_all(setup: &Config, has_fired: &mut bool) -> Result<Outlook, outbo
 
 /// The workers already report an outage or a locked outbox in the readiness check.
 fn report(setup: &Config, error: &outbox::Error, errors: &Repeats) {
-    let text = telemetry::chain(error);
+    let text = database::reason(error).to_string();
     if matches!(error, outbox::Error::Session(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
     {
         setup.health.not_ready(health_part(setup), &text);

@@ -84,7 +84,7 @@ impl<'a> Tracker<'a> {
             self.setup.kafka_problem.send_replace(cause);
         }
 
-        let text = telemetry::chain(error);
+        let text = database::reason(error).to_string();
         self.has_failed = true;
         metrics::failed(&self.setup.source.name, error);
         self.setup.log.failed("relay iteration failed; retrying", &text, fix);

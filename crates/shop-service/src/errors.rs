@@ -10,16 +10,16 @@ use tonic::Status;
 
 /// Classifies an error that the service has no rule of its own for. An unknown error is retried.
 pub fn apply_error(error: &(dyn Error + 'static)) -> ApplyError {
-    let text = telemetry::chain(error);
+    let reason = database::reason(error);
     let is_invalid_event = successors(Some(error), |error| (*error).source()).any(|error| {
         matches!(error.downcast_ref(), Some(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }))
     });
 
     match database_error(error).map(database::failure) {
-        Some(database::Failure::Conflict) => ApplyError::Conflict(text),
-        Some(database::Failure::Data) => ApplyError::Data(text),
-        None if is_invalid_event => ApplyError::Data(text),
-        Some(database::Failure::Unavailable) | None => ApplyError::Unavailable(text),
+        Some(database::Failure::Conflict) => ApplyError::Conflict(reason),
+        Some(database::Failure::Data) => ApplyError::Data(reason),
+        None if is_invalid_event => ApplyError::Data(reason),
+        Some(database::Failure::Unavailable) | None => ApplyError::Unavailable(reason),
     }
 }
 
@@ -36,14 +36,17 @@ pub fn database_status(error: &DbErr) -> Status {
     match database::failure(error) {
         database::Failure::Conflict => Status::aborted("conflict with a concurrent request; try again"),
         database::Failure::Unavailable => {
-            tracing::warn!(%error, "database unavailable");
+            tracing::warn!(error = %database::reason(error), "database unavailable");
             Status::unavailable(
                 "the database is unavailable or busy, and the outcome is unknown; try again with the same \
                  idempotency key",
             )
         }
         database::Failure::Data => {
-            tracing::error!(%error, "the database rejected data that passed the service's validation");
+            tracing::error!(
+                error = %database::reason(error),
+                "the database rejected data that passed the service's validation"
+            );
             Status::internal("internal error")
         }
     }

@@ -55,7 +55,7 @@ impl Sweep {
         }
 
         if let [order] = part[..] {
-            tracing::error!(%order, error = telemetry::chain(&error), "the database refuses a change of this order");
+            tracing::error!(%order, error = %database::reason(&error), "the database refuses a change of this order");
             self.skipped_until.insert(order, Instant::now() + SKIP_FOR);
         } else {
             let rest = part.split_off(part.len() / 2);

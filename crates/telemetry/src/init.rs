@@ -144,9 +144,16 @@ pub fn init_traces_to(
 /// from each call site.
 fn subscribe(filter: EnvFilter, provider: &SdkTracerProvider) -> Result<(), Error> {
     let mut filter = filter.add_directive(format!("{}=info", spans::TARGET).parse()?);
-    // Limit these targets to `info`, whatever `RUST_LOG` says. At more verbose levels, sea-orm's spans contain the full
-    // database URL, and h2 creates a span for every frame.
-    for quiet in ["sea_orm::database=info", "sea_orm::driver=info", "h2=info"] {
+    // Limit these targets, whatever `RUST_LOG` says. At more verbose levels, sea-orm's spans contain the full database
+    // URL, h2 creates a span for every frame, and tokio-postgres logs each statement's parameters. A trigger's notice
+    // can quote a row.
+    for quiet in [
+        "sea_orm::database=info",
+        "sea_orm::driver=info",
+        "h2=info",
+        "tokio_postgres::query=info",
+        "sqlx::postgres::notice=off",
+    ] {
         filter = filter.add_directive(quiet.parse()?);
     }
     tracing_subscriber::registry().with(filter).with(log_layer()).with(span_layer(provider)).try_init()?;

@@ -160,7 +160,7 @@ async fn failing_event_is_named_and_retried_if_isolation_is_off() {
     shop.customers.load(12, SECOND / 10).await;
 
     let names_it =
-        |line: &&str| ["order-6", "brew.orders.v1/", "no milk"].iter().all(|text| line.contains(text));
+        |line: &&str| ["order-6", "brew.orders.v1/", "SQLSTATE P0001"].iter().all(|text| line.contains(text));
     let is_logged = async || std::fs::read_to_string(&log).unwrap().lines().filter(names_it).nth(4).map(drop);
     until("five retries of the order alone", is_logged).await;
 
@@ -225,7 +225,7 @@ async fn restore_check_retries_a_failing_event() {
 
     let log = shop.start_with_log(PAYMENTS, &[]).await;
     let names_it =
-        |line: &&str| ["order-6", "brew.orders.v1/", "no milk"].iter().all(|text| line.contains(text));
+        |line: &&str| ["order-6", "brew.orders.v1/", "SQLSTATE P0001"].iter().all(|text| line.contains(text));
     let is_logged = async || std::fs::read_to_string(&log).unwrap().lines().filter(names_it).nth(3).map(drop);
     until("four attempts of the check", is_logged).await;
 

@@ -15,7 +15,7 @@ use messaging::{
 };
 use opentelemetry::{KeyValue, metrics::Histogram};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use telemetry::{catalogue, internal::Repeats, metrics, spans};
+use telemetry::{Reason, catalogue, internal::Repeats, metrics, spans};
 use tokio::{sync::Mutex, time::timeout};
 
 use crate::{
@@ -78,26 +78,36 @@ impl Clients {
                 tracing::warn!(
                     events,
                     trace_id = trace_id_of(&event.record),
-                    why = answer.text,
+                    why = %answer.reason,
                     times,
                     "failed to deliver a batch; retrying its events"
                 );
             }
-        } else if let Some(failure) = answer.outcome.failure().filter(|failure| *failure != Failure::Rejected)
-        {
-            let reason = failure.label();
-            count_retry(consumer, reason);
-            if let Some(times) = self.failures.count(reason) {
-                let event_id = event.id.map(tracing::field::display);
-                let place = event.record.place();
-                let trace_id = trace_id_of(&event.record);
-                tracing::warn!(
-                    %place, event_id, trace_id, key = event.key, why = answer.text, times,
-                    "failed to deliver an event; retrying"
-                );
-            }
+        } else if let Some(failure) = answer.outcome.failure() {
+            self.report_failure(event, failure, &answer.reason);
         }
         Done::Answered(request, answer)
+    }
+
+    fn report_failure(&self, event: &Event, failure: Failure, why: &Reason) {
+        let place = event.record.place();
+        let event_id = event.id.map(tracing::field::display);
+        let trace_id = trace_id_of(&event.record);
+        if failure == Failure::Rejected {
+            tracing::warn!(
+                %place, event_id, trace_id, key = event.key, %why,
+                "an event was rejected; its dead letter has the full answer"
+            );
+            return;
+        }
+
+        count_retry(&self.settings.consumer, failure.label());
+        if let Some(times) = self.failures.count(failure.label()) {
+            tracing::warn!(
+                %place, event_id, trace_id, key = event.key, %why, times,
+                "failed to deliver an event; retrying"
+            );
+        }
     }
 
     async fn post_batch(&self, batch: Batch) -> Answer {
@@ -113,7 +123,11 @@ impl Clients {
         let mut envelope = match envelope(record, &self.settings.id_header) {
             Ok(envelope) => envelope,
             Err(error) => {
-                return Answer { outcome: Outcome::Rejected, text: error.to_string(), took: Duration::ZERO };
+                return Answer {
+                    outcome: Outcome::Rejected,
+                    reason: Reason::plain(error),
+                    took: Duration::ZERO,
+                };
             }
         };
 

@@ -25,7 +25,7 @@ pub(crate) fn print(settings: &'static Settings, request: &Request, answer: &Ans
     let line = format!(
         "{} <- {subject}: {} ({} ms){advice}",
         settings.consumer,
-        answer.text.trim_end_matches([':', ' ']),
+        answer.reason.text().trim_end_matches([':', ' ']),
         answer.took.as_millis()
     );
 

@@ -14,7 +14,10 @@ use reqwest::{
     redirect::Policy,
 };
 use secrecy::{ExposeSecret, SecretString};
-use telemetry::internal::{excerpt, read_limited};
+use telemetry::{
+    Reason,
+    internal::{excerpt, read_limited},
+};
 
 use crate::{
     rules::retry::{Answer, Outcome},
@@ -118,16 +121,16 @@ impl Endpoint {
             "the handler answers {status}, and redirects are not followed"
         );
         let is_usual = status.is_success() || matches!(status.as_u16(), 404 | 405 | 501);
-        Ok(if is_usual { None } else { Some(describe(response, token.as_ref()).await) })
+        Ok(if is_usual { None } else { Some(describe(response, token.as_ref()).await.text().to_owned()) })
     }
 
     pub(crate) async fn post(&self, headers: HeaderMap, body: Vec<u8>) -> Answer {
         let client = self.client().await;
         let started = Instant::now();
-        let answer = |outcome, text| Answer { outcome, text, took: started.elapsed() };
+        let answer = |outcome, reason| Answer { outcome, reason, took: started.elapsed() };
         let token = match self.token().await {
             Ok(token) => token,
-            Err(error) => return answer(Outcome::Unreachable, error.to_string()),
+            Err(error) => return answer(Outcome::Unreachable, Reason::plain(error)),
         };
 
         // Some servers need a length even for an empty body.
@@ -136,10 +139,12 @@ impl Endpoint {
         match Self::authorize(request, token.as_ref()).send().await.map_err(reqwest::Error::without_url) {
             Ok(response) => answer(classify(&response), describe(response, token.as_ref()).await),
             Err(error) if error.is_connect() || error.is_builder() => {
-                answer(Outcome::Unreachable, telemetry::chain(&error))
+                answer(Outcome::Unreachable, Reason::plain(telemetry::chain(&error)))
             }
-            Err(error) if error.is_timeout() => answer(Outcome::TimedOut, telemetry::chain(&error)),
-            Err(error) => answer(Outcome::Disconnected, telemetry::chain(&error)),
+            Err(error) if error.is_timeout() => {
+                answer(Outcome::TimedOut, Reason::plain(telemetry::chain(&error)))
+            }
+            Err(error) => answer(Outcome::Disconnected, Reason::plain(telemetry::chain(&error))),
         }
     }
 
@@ -187,9 +192,10 @@ fn classify(response: &Response) -> Outcome {
     }
 }
 
-async fn describe(mut response: Response, token: Option<&SecretString>) -> String {
+async fn describe(mut response: Response, token: Option<&SecretString>) -> Reason {
     // A connection can be used again only after its response is read.
     let body = read_limited(&mut response).await;
     let text = excerpt(&body, response.url(), token.map(ExposeSecret::expose_secret));
-    format!("the handler answered {}: {text}", response.status())
+    let status = format!("the handler answered {}", response.status());
+    Reason::quoting(&status, format!("{status}: {text}"))
 }

@@ -97,7 +97,7 @@ impl Reporter {
         self.failed_at = Some(Instant::now());
         count_retry(&self.settings.consumer, "database");
 
-        let error = telemetry::chain(error);
+        let error = database::reason(error).to_string();
         if let Some(times) = self.errors.count(&error) {
             tracing::warn!(error, times, "failed to use the inbox; retrying from its stored offsets");
         }

@@ -10,6 +10,7 @@ use outbox::Wake;
 use runtime::seeded::{Bug, seeded};
 use sea_orm::DatabaseTransaction;
 use shop_service::Apply;
+use telemetry::Reason;
 
 use crate::app;
 
@@ -30,7 +31,7 @@ impl Apply for Handler {
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
         let work = app::apply(tx, &self.topic, batch.events, batch.after_conflict).await?;
-        let conflict = || ApplyError::Conflict("the stock changed concurrently".to_owned());
+        let conflict = || ApplyError::Conflict(Reason::plain("the stock changed concurrently"));
         Ok(work.ok_or_else(conflict)?.report(&batch))
     }
 

@@ -5,6 +5,7 @@ use events::Sku;
 use messaging::ApplyError;
 use sea_orm::DbErr;
 use shop_service::internal::{apply_error, database_status, failure};
+use telemetry::Reason;
 use tonic::Status;
 
 use crate::domain::NotReserved;
@@ -62,8 +63,8 @@ impl From<Error> for Failure {
 impl From<Error> for ApplyError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Overtaken => Self::Conflict(telemetry::chain(&error)),
-            Error::NotReserved(_) => Self::Data(telemetry::chain(&error)),
+            Error::Overtaken => Self::Conflict(Reason::plain(error)),
+            Error::NotReserved(_) => Self::Data(Reason::plain(error)),
             other => apply_error(&other),
         }
     }
@@ -76,7 +77,7 @@ impl From<Error> for Status {
             Error::KeyReused => Self::failed_precondition(error.to_string()),
             Error::Database(source) => database_status(source),
             _ => {
-                tracing::warn!(error = telemetry::chain(&error), "call failed");
+                tracing::warn!(error = %database::reason(&error), "call failed");
                 Self::internal("internal error")
             }
         }

@@ -4,6 +4,7 @@ use brew_outbox::Failure;
 use messaging::ApplyError;
 use sea_orm::DbErr;
 use shop_service::internal::{apply_error, database_status, failure};
+use telemetry::Reason;
 use tonic::Status;
 
 use crate::domain::{Invalid, Refused};
@@ -77,7 +78,7 @@ impl From<Error> for Status {
             | Error::Listen(_)
             | Error::Server(_)
             | Error::Reflection(_) => {
-                tracing::error!(error = telemetry::chain(&error), "internal error");
+                tracing::error!(error = %database::reason(&error), "internal error");
                 Self::internal("internal error")
             }
         }
@@ -94,7 +95,9 @@ impl From<Error> for ApplyError {
     fn from(error: Error) -> Self {
         match error {
             // The event names an unknown order, or has the wrong amount.
-            Error::Refused(_) | Error::NoOrder(_) => Self::Data(telemetry::chain(&error)),
+            Error::Refused(_) | Error::NoOrder(_) => {
+                Self::Data(Reason::quoting("the event does not fit its order", telemetry::chain(&error)))
+            }
             other => apply_error(&other),
         }
     }

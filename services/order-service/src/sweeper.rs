@@ -87,7 +87,7 @@ impl Sweeper {
                     continue;
                 }
                 Err(error) => {
-                    tracing::warn!(error = telemetry::chain(&error), "failed to check for overdue orders")
+                    tracing::warn!(error = %database::reason(&error), "failed to check for overdue orders")
                 }
             }
             tokio::time::sleep(self.interval).await;

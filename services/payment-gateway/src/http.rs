@@ -116,7 +116,7 @@ async fn look_up(State(gateway): State<Arc<Gateway>>, Path(reference): Path<Stri
 }
 
 fn unavailable(error: &DbErr) -> Reply {
-    tracing::warn!(%error, "database query failed");
+    tracing::warn!(error = %database::reason(error), "database query failed");
     reply((503, json!({"error": "unavailable"})))
 }
 

@@ -5,6 +5,7 @@ use events::OrderId;
 use messaging::ApplyError;
 use sea_orm::DbErr;
 use shop_service::internal::{apply_error, failure};
+use telemetry::Reason;
 use tonic::Status;
 
 use crate::domain::Impossible;
@@ -59,7 +60,9 @@ impl From<Error> for Failure {
 impl From<Error> for ApplyError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Impossible(_) => Self::Data(telemetry::chain(&error)),
+            Error::Impossible(_) => {
+                Self::Data(Reason::quoting("the event does not fit its payment", telemetry::chain(&error)))
+            }
             other => apply_error(&other),
         }
     }
@@ -70,7 +73,7 @@ impl From<Error> for Status {
         if let Error::NoPayment(_) = error {
             return Self::not_found(error.to_string());
         }
-        tracing::warn!(error = telemetry::chain(&error), "call failed");
+        tracing::warn!(error = %database::reason(&error), "call failed");
         match error {
             Error::Database(_) => Self::unavailable("the database is unavailable; try again"),
             _ => Self::internal("internal error"),

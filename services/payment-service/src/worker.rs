@@ -102,7 +102,7 @@ impl Worker {
                 }
                 Err(error) => {
                     tracing::warn!(
-                        error = telemetry::chain(&error),
+                        error = %database::reason(&error),
                         "failed to claim provider calls; retrying"
                     );
                     (Instant::now() + RETRY_DATABASE_AFTER, false)
@@ -180,7 +180,7 @@ impl Worker {
         for (call, answer) in &answers {
             let Err(error) = with_timeout(self.store_one(call, answer)).await else { continue };
             tracing::warn!(
-                error = telemetry::chain(&error), order = %call.order_id,
+                error = %database::reason(&error), order = %call.order_id,
                 "failed to store the provider's response; the call will be retried"
             );
             if let Error::Database(error) = &error
@@ -196,7 +196,10 @@ impl Worker {
             Answer::Settled(outcome) => match self.settle(&[(call, outcome)]).await {
                 Err(Error::Impossible(why)) => self.give_up(call, &why.to_string()).await,
                 Err(Error::Database(error)) if database::failure(&error) == Failure::Conflict => {
-                    tracing::warn!(%error, order = %call.order_id, "the payment is locked; retrying the call");
+                    tracing::warn!(
+                        error = %database::reason(&error), order = %call.order_id,
+                        "the payment is locked; retrying the call"
+                    );
                     Ok(calls::postpone(&self.db, &call.idempotency_key, self.delay(call.attempts), None)
                         .await?)
                 }

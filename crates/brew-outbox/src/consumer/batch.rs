@@ -250,7 +250,7 @@ impl Consumer {
                 }
                 Ok(Transacted::Behind(offsets)) => {
                     behind = Some(offsets);
-                    Err(Failure::retry("the database is behind the consumer"))
+                    Err(Failure::unavailable("the database is behind the consumer"))
                 }
                 Err(failure) => {
                     cause = failure.cause;

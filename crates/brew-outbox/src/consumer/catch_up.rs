@@ -60,7 +60,7 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
     async fn read_partition(&mut self, last: &Place, aggregates: Vec<String>) -> Result<(), Failure> {
         let consumer = self.consumer;
         let query = held_offsets(&consumer.db, consumer.name, aggregates, last, MAX_RECORDS_PER_PARTITION);
-        let mut held = timeout_at(self.deadline, query).await.map_err(Failure::retry)??;
+        let mut held = timeout_at(self.deadline, query).await.map_err(Failure::unavailable)??;
         let Some(lowest) = held.keys().next().copied() else { return Ok(()) };
         let highest = held.keys().next_back().copied().unwrap_or(lowest);
 
@@ -69,8 +69,8 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
         let mut reader = RangeReader::new(&consumer.kafka, &last.topic, &from, &to);
         while !held.is_empty() {
             self.check_deadline()?;
-            let read = timeout_at(self.deadline, reader.next_batch()).await.map_err(Failure::retry)?;
-            let Some(records) = read.map_err(|error| Failure::retry(telemetry::chain(&error)))? else {
+            let read = timeout_at(self.deadline, reader.next_batch()).await.map_err(Failure::unavailable)?;
+            let Some(records) = read.map_err(|error| Failure::unavailable(telemetry::chain(&error)))? else {
                 break;
             };
 
@@ -106,18 +106,18 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
             let Progress::Applied(held) =
                 self.consumer.apply(self.handler, batch, &self.checks, None).await?
             else {
-                return Err(Failure::retry("the database is behind the consumer"));
+                return Err(Failure::unavailable("the database is behind the consumer"));
             };
             self.freed.extend(accepted(batch, &held).into_iter().map(identity));
             if let Some(first) = held.first() {
-                return Err(Failure::retry(&first.reason));
+                return Err(Failure::unavailable(&first.reason));
             }
         }
         Ok(())
     }
 
     fn check_deadline(&self) -> Result<(), Failure> {
-        if Instant::now() < self.deadline { Ok(()) } else { Err(Failure::retry("timed out")) }
+        if Instant::now() < self.deadline { Ok(()) } else { Err(Failure::unavailable("timed out")) }
     }
 }
 

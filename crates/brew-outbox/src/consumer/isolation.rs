@@ -12,6 +12,7 @@ use messaging::{
     ApplyError, Progress, Step,
     internal::{BatchError, Culprit, Evidence, report_stuck_keys},
 };
+use telemetry::Reason;
 
 use super::{BatchHandler, ConsumeMode, Consumer, batch::Decoded, failure::Cause, streaks::Streaks};
 
@@ -103,8 +104,7 @@ impl Consumer {
             if culprit == Culprit::Lock && lock_timeout == Some(LockTimeout::Normal) {
                 isolation.evidence.record_lock_timeout(Instant::now());
             }
-            let (ApplyError::Conflict(reason) | ApplyError::Unavailable(reason) | ApplyError::Data(reason)) =
-                &failure.error;
+            let reason = failure.error.reason();
 
             let [record] = records else {
                 log_event_error(records, reason);
@@ -132,12 +132,12 @@ impl Consumer {
 }
 
 /// The consumer loop does not log a split, so an error that then passes would go unnoticed.
-fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &str) {
+fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &Reason) {
     let mut events = records.iter().flat_map(Arc::as_ref);
     let trace_id = events.find_map(|one| one.envelope.trace.get(header::TRACEPARENT)?.split('-').nth(1));
 
     tracing::warn!(
-        error,
+        %error,
         trace_id,
         records = records.len(),
         "failed to apply the batch; isolating the event"

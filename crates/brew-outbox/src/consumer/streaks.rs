@@ -12,6 +12,7 @@ use std::{
 };
 
 use messaging::ApplyError;
+use telemetry::Reason;
 
 use super::{Envelope, Place};
 
@@ -35,13 +36,13 @@ impl Streaks {
     }
 
     /// Returns the error that makes the consumer loop dead-letter or retry an event that has failed alone.
-    pub(super) fn judge(&self, event: &Envelope, place: &Place, reason: &str) -> ApplyError {
+    pub(super) fn judge(&self, event: &Envelope, place: &Place, reason: &Reason) -> ApplyError {
         let event_type = &event.event_type;
         match self.failures().record_failure(event, place, Instant::now()) {
-            Verdict::DeadLetter => ApplyError::Data(reason.to_owned()),
-            Verdict::Retry => ApplyError::Unavailable(format!(
+            Verdict::DeadLetter => ApplyError::Data(reason.clone()),
+            Verdict::Retry => ApplyError::Unavailable(Reason::plain(format!(
                 "every recent event of the type {event_type:?} has failed: {reason}"
-            )),
+            ))),
         }
     }
 }

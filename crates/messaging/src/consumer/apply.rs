@@ -7,11 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use telemetry::Reason;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeadLetters, Error, HeldBack, Offsets, Received,
-    processing::{APPLY_TIMEOUT, Attempt},
+    processing::{APPLY_TIMEOUT, Attempt, event_id_of, trace_id_of},
     verbatim::Verbatim,
 };
 
@@ -29,13 +30,22 @@ const SPLIT_AFTER_FAILURES: u32 = 3;
 pub enum ApplyError {
     /// The transaction conflicted with another one, for example in a deadlock.
     #[error("conflict: {0}")]
-    Conflict(String),
+    Conflict(Reason),
     /// The database or another dependency is unavailable.
     #[error("unavailable: {0}")]
-    Unavailable(String),
+    Unavailable(Reason),
     /// At least one record can never be applied.
     #[error("bad data: {0}")]
-    Data(String),
+    Data(Reason),
+}
+
+impl ApplyError {
+    /// The reason, whatever the kind of the error is.
+    #[must_use]
+    pub fn reason(&self) -> &Reason {
+        let (Self::Conflict(reason) | Self::Unavailable(reason) | Self::Data(reason)) = self;
+        reason
+    }
 }
 
 /// Extends [`ApplyError`], whose variants are released.
@@ -52,7 +62,7 @@ pub enum BatchError {
         /// What the error points to.
         culprit: Culprit,
         /// The handler's error.
-        reason: String,
+        reason: Reason,
     },
 }
 
@@ -111,7 +121,7 @@ where
 
         let mut items = Vec::with_capacity(self.records.len());
         for record in self.records {
-            match decode(record).map_err(|reason| reason.to_string()) {
+            match decode(record).map_err(|error| Reason::quoting("the record cannot be decoded", error)) {
                 Ok(event) => items.push(Item { event: Arc::new(event), record }),
                 Err(reason) => {
                     if self.dead_letter(record, reason).await? {
@@ -291,15 +301,17 @@ where
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
     /// causes only a duplicate dead letter. In the opposite order, a crash could leave the aggregate blocked, and an
     /// operator would have no dead letter to redrive.
-    async fn dead_letter(&mut self, record: &Verbatim, reason: String) -> Result<bool, Error> {
-        self.write(vec![(record, reason)]).await?;
+    async fn dead_letter(&mut self, record: &Verbatim, reason: Reason) -> Result<bool, Error> {
+        log_rejection(record, &reason);
+        self.write(vec![(record, reason.text().to_owned())]).await?;
         self.waiting.record_dead_letter(record);
         self.settled = self.settled + Consumption { records: 1, dead_letters: 1 };
 
         let Some(on_dead_letter) = self.on_dead_letter else { return Ok(false) };
         for delay in backoff() {
             let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.received.clone())).await;
-            let recorded = recorded.unwrap_or_else(|_| Err(ApplyError::Unavailable("timed out".to_owned())));
+            let recorded =
+                recorded.unwrap_or_else(|_| Err(ApplyError::Unavailable(Reason::plain("timed out"))));
             let Err(error) = recorded else { return Ok(false) };
             tracing::warn!(%error, place = %record.place(), ?delay, "failed to record the dead letter; retrying");
             if self.source.wait(delay, self.shutdown).await? {
@@ -326,16 +338,32 @@ fn log_retry(part: &[&Verbatim], error: &ApplyError, trace_id: Option<String>, d
     let alone = part.first().filter(|_| part.len() == 1);
     let key = alone.and_then(|record| record.aggregate());
     let place = alone.map(|record| tracing::field::display(record.place()));
+    let event_id = alone.and_then(|record| event_id_of(record));
 
     let records = part.len();
-    tracing::warn!(%error, key, place, trace_id, records, ?delay, "failed to apply the batch; retrying");
+    tracing::warn!(%error, key, place, event_id, trace_id, records, ?delay, "failed to apply the batch; retrying");
 }
 
 /// Logs ever fewer attempts, because thousands of events can wait.
-fn log_wait(record: &Verbatim, error: &str, trace_id: Option<String>, attempts: u32) {
+fn log_wait(record: &Verbatim, error: &Reason, trace_id: Option<String>, attempts: u32) {
     if attempts.is_power_of_two() {
         let key = record.aggregate();
         let place = record.place();
-        tracing::warn!(error, key, %place, trace_id, attempts, "failed to apply the event; it waits for a retry");
+        let event_id = event_id_of(record);
+        tracing::warn!(
+            %error, key, %place, event_id, trace_id, attempts,
+            "failed to apply the event; it waits for a retry"
+        );
     }
+}
+
+fn log_rejection(record: &Verbatim, error: &Reason) {
+    let key = record.aggregate();
+    let place = record.place();
+    let event_id = event_id_of(record);
+    let trace_id = trace_id_of(record);
+    tracing::warn!(
+        %error, key, %place, event_id, trace_id,
+        "failed to apply the event; its dead letter has the full error"
+    );
 }

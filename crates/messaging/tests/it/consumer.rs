@@ -9,6 +9,7 @@ use events::{header, topic::dead_letter};
 use messaging::{
     ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, Headers, HeldBack, Received, Record,
 };
+use telemetry::Reason;
 use tokio_util::sync::CancellationToken;
 
 const NAME: &str = "tester";
@@ -97,7 +98,9 @@ async fn consumer_dead_letters_bad_records_and_applies_the_others_in_order() {
     let topic = topic_with(&["a", "unreadable-1", "b", "bad-2", "c", "bad-3", "d"]).await;
     let refuse = |batch: &[Arc<String>]| {
         let bad = batch.iter().find(|text| text.starts_with("bad"));
-        bad.map_or(Ok(()), |text| Err(ApplyError::Data(format!("constraint on {text}"))))
+        bad.map_or(Ok(()), |text| {
+            Err(ApplyError::Data(Reason::quoting("a constraint", format!("constraint on {text}"))))
+        })
     };
     let (seen, totals) = consume(&topic, refuse).await;
     assert_eq!(seen, ["a", "b", "c", "d"]);
@@ -135,8 +138,8 @@ async fn consumer_retries_a_batch_after_transient_errors_and_loses_no_record() {
         let mut attempts = attempts.lock().unwrap();
         *attempts += 1;
         match *attempts {
-            1 => Err(ApplyError::Unavailable("away".to_owned())),
-            2 => Err(ApplyError::Conflict("deadlock".to_owned())),
+            1 => Err(ApplyError::Unavailable(Reason::plain("away"))),
+            2 => Err(ApplyError::Conflict(Reason::plain("deadlock"))),
             _ => Ok(()),
         }
     };
@@ -152,7 +155,7 @@ async fn consumer_commits_no_offset_if_it_is_stopped_during_a_database_outage() 
     let stop = shutdown.clone();
     let always_fail = |_: Vec<Arc<String>>| {
         stop.cancel();
-        std::future::ready(Err(ApplyError::Unavailable("away".to_owned())))
+        std::future::ready(Err(ApplyError::Unavailable(Reason::plain("away"))))
     };
     let consumer = consumer(&topic, ConsumeMode::Forever);
     let totals = consumer.run(decode, always_fail, ignore_dead_letter, shutdown).await.unwrap();
@@ -170,7 +173,7 @@ async fn consumer_handles_no_later_record_until_the_dead_letter_callback_succeed
     let apply = |batch: Vec<Arc<String>>| {
         let recorded = recorded.lock().unwrap();
         let outcome = if batch.iter().any(|text| text.as_str() == "bad") {
-            Err(ApplyError::Data("bad".to_owned()))
+            Err(ApplyError::Data(Reason::plain("bad")))
         } else {
             let is_blocked = recorded.iter().any(|payload| payload == "bad");
             let reasons = batch.iter().map(|_| is_blocked.then(|| "waits behind bad".to_owned()));
@@ -190,7 +193,7 @@ async fn consumer_handles_no_later_record_until_the_dead_letter_callback_succeed
             recorded.lock().unwrap().push(String::from_utf8(record.payload).unwrap());
         }
         std::future::ready(if is_first_attempt {
-            Err(ApplyError::Unavailable("away".to_owned()))
+            Err(ApplyError::Unavailable(Reason::plain("away")))
         } else {
             Ok(())
         })

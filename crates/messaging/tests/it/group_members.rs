@@ -17,6 +17,7 @@ use rdkafka::{
     consumer::{BaseConsumer, Consumer as _},
     producer::{FutureProducer, FutureRecord, Producer as _},
 };
+use telemetry::Reason;
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -70,7 +71,7 @@ fn member(topic: &str, state: &Arc<MemberState>, shutdown: &CancellationToken) -
                 state.seen.fetch_add(batch.len() as i64, Relaxed);
             }
             std::future::ready(if unavailable {
-                Err(ApplyError::Unavailable("away".to_owned()))
+                Err(ApplyError::Unavailable(Reason::plain("away")))
             } else {
                 Ok(Vec::new())
             })

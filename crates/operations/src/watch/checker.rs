@@ -61,7 +61,7 @@ impl Checker {
             let pause = match timeout(ROUND_TIMEOUT, self.round()).await.unwrap_or_else(timed_out) {
                 Ok(pause) => pause,
                 Err(error) => {
-                    let error = telemetry::chain(&error);
+                    let error = database::reason(&error).to_string();
                     tracing::warn!(consumer = self.consumer, error, "failed to check for skipped events");
                     // If the database is the cause, the check shows as overdue instead.
                     let _unreported = timeout(MAX_PAUSE, self.report_error(&error)).await;

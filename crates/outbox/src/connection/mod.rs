@@ -186,7 +186,7 @@ async fn receive_messages(
     while let Some(message) = messages.try_next().await? {
         match message {
             AsyncMessage::Notification(_) => wake.wake(),
-            AsyncMessage::Notice(notice) => tracing::info!("{}: {}", notice.severity(), notice.message()),
+            AsyncMessage::Notice(notice) => tracing::info!("{}", database::reason(&notice)),
             _ => {}
         }
     }

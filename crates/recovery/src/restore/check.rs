@@ -8,6 +8,7 @@ use events::{Envelope, Event, Place};
 use inbox::{Accepted, Arrival};
 use messaging::{ApplyError, DeadLetter, DeadLetters, Delivery, Group, Offsets, RangeReader, Received};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionTrait};
+use telemetry::Reason;
 
 use super::{
     Isolation, Rebuild,
@@ -40,7 +41,7 @@ enum Replayed {
     /// No record was applied, because one is invalid.
     Invalid(String),
     /// No record was applied, because of an error that may heal.
-    Failing(String),
+    Failing(Reason),
 }
 
 pub(super) struct Check<'a, R: Rebuild> {
@@ -151,7 +152,7 @@ impl<R: Rebuild> Check<'_, R> {
                 }
                 Err(ApplyError::Data(reason)) => {
                     savepoint.rollback().await?;
-                    let finding = format!("cannot restore {}: {reason}", event.envelope.event_type);
+                    let finding = format!("cannot restore {}: {}", event.envelope.event_type, reason.text());
                     record_finding(&tx, &event.envelope.aggregate_id, &finding).await?;
                 }
                 Err(error) => return Err(error.into()),
@@ -255,7 +256,7 @@ impl<R: Rebuild> Check<'_, R> {
             Replayed::Failing(reason) if is_consumed || R::HAS_OUTSIDE_EFFECTS => {
                 let key = record.aggregate().unwrap_or_default();
                 let message = format!("cannot replay {} with the key {key:?}: {reason}", record.place());
-                Err(ApplyError::Unavailable(message).into())
+                Err(ApplyError::Unavailable(Reason::plain(message)).into())
             }
             Replayed::Failing(_) => {
                 deferred.insert(record);
@@ -321,7 +322,7 @@ impl<R: Rebuild> Check<'_, R> {
                 {
                     Ok(Replayed::Failing(reason))
                 }
-                ApplyError::Data(reason) => Ok(Replayed::Invalid(reason)),
+                ApplyError::Data(reason) => Ok(Replayed::Invalid(reason.text().to_owned())),
                 other => Err(other.into()),
             };
         }
@@ -335,7 +336,7 @@ impl<R: Rebuild> Check<'_, R> {
             .await
         {
             Ok(_) => Ok(Replayed::Applied),
-            Err(error) if lets_event_wait(&error) => Ok(Replayed::Failing(error.to_string())),
+            Err(error) if lets_event_wait(&error) => Ok(Replayed::Failing(database::reason(&error))),
             Err(error) => Err(error.into()),
         }
     }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use messaging::{ApplyError, ConsumerOptions, Group, Received, internal::TopicPartition};
+use telemetry::Reason;
 
 use crate::Error;
 
@@ -43,7 +44,7 @@ impl Deferred {
             return Ok(());
         }
         if group.assigned_topics(&consumer.group).await?.is_none() {
-            return Err(ApplyError::Unavailable("the consumer group is rebalancing".to_owned()).into());
+            return Err(ApplyError::Unavailable(Reason::plain("the consumer group is rebalancing")).into());
         }
         tokio::time::sleep(COMMIT_DELAY).await;
 
@@ -52,7 +53,7 @@ impl Deferred {
             if *offset < committed.get(topic, *partition) {
                 let message =
                     format!("the consumer has passed the failing record {topic}/{partition}/{offset}");
-                return Err(ApplyError::Unavailable(message).into());
+                return Err(ApplyError::Unavailable(Reason::plain(message)).into());
             }
         }
         Ok(())

@@ -147,7 +147,7 @@ impl Monitor {
                 match self.poll(&group, &rebuild, isolation, &mut checkpoints, &mut checkpoint_due).await {
                     Ok(()) | Err(Error::Superseded) => {}
                     Err(error) => tracing::warn!(
-                        error = telemetry::chain(&error),
+                        error = %database::reason(&error),
                         "cannot compare the database with Kafka; retrying"
                     ),
                 }

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use events::Place;
 use messaging::{Delivery, Offsets};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, RuntimeErr, TransactionTrait,
+};
 use uuid::Uuid;
 
 use crate::{Error, query};
@@ -52,14 +54,14 @@ impl Fence {
             [(self == Self::Optional).into()],
         )
         .await?;
-        if passed.is_empty() { Err(DbErr::Custom(FENCED.to_owned())) } else { Ok(()) }
+        if passed.is_empty() { Err(DbErr::Exec(RuntimeErr::Internal(FENCED.to_owned()))) } else { Ok(()) }
     }
 }
 
 /// Whether `error` means that [`Fence::begin`] refused a transaction because the restore check has not passed.
 #[must_use]
 pub fn is_fenced(error: &DbErr) -> bool {
-    matches!(error, DbErr::Custom(message) if message == FENCED)
+    matches!(error, DbErr::Exec(RuntimeErr::Internal(message)) if message == FENCED)
 }
 
 /// Stores a finding, which is a note about something that could not be recovered. `brewctl reconcile` shows the

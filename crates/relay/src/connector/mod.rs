@@ -174,7 +174,7 @@ async fn needs_operator(session: &outbox::SessionOptions, error: &outbox::Error)
 }
 
 fn report_failure(setup: &Config, error: &outbox::Error, errors: &Repeats) {
-    let error = telemetry::chain(error);
+    let error = database::reason(error).to_string();
     if let Some(times) = errors.count(&error) {
         tracing::error!(
             source = setup.source.name,

@@ -194,11 +194,14 @@ fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate
     }
     for (position, reason) in &rejections.parked {
         let Some(row) = rows.get(*position) else { continue };
+        // The error of a mapping can quote the row's values.
+        let is_unmapped = row.headers.contains_key(outbox::bridge::ERROR_HEADER);
         tracing::error!(
             source,
             outbox_id = row.id,
+            event_id = %row.event_id,
             aggregate_id = row.aggregate_id,
-            reason,
+            reason = if is_unmapped { "the row cannot be mapped" } else { reason.as_str() },
             fix = SendFailure::parse(reason).fix(),
             aggregate_waits,
             "row parked: see `brewctl outbox parked`"

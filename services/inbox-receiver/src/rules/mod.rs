@@ -303,10 +303,7 @@ impl Delivery {
             self.pending.checks.push_back(id);
         }
         if self.handler.is_down() {
-            self.handler.refusal = match answer.outcome {
-                Outcome::Unreachable => answer.text.clone(),
-                _ => "this receiver's log has its answer".to_owned(),
-            };
+            self.handler.refusal = answer.reason.to_string();
         }
     }
 

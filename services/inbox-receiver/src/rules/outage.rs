@@ -21,7 +21,7 @@ pub(crate) struct HandlerState {
     /// Both count the answers since the last success.
     pub(crate) rejections: usize,
     pub(crate) failures: usize,
-    /// The cause of an outage, for `/readyz`. It omits the handler's answer, which could contain a secret.
+    /// The cause of an outage, for `/readyz`.
     pub(crate) refusal: String,
 }
 

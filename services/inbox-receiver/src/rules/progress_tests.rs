@@ -8,6 +8,7 @@ use std::{collections::HashSet, time::UNIX_EPOCH};
 use events::{Place, internal::RawRecord};
 use fastrand::Rng;
 use messaging::internal::{TopicPartition, Verbatim};
+use telemetry::Reason;
 use uuid::Uuid;
 
 use super::{retry::History, *};
@@ -53,7 +54,7 @@ struct Simulation<H> {
 }
 
 fn answer(outcome: Outcome, millis: u64) -> Answer {
-    Answer { outcome, text: String::new(), took: Duration::from_millis(millis) }
+    Answer { outcome, reason: Reason::plain(""), took: Duration::from_millis(millis) }
 }
 
 impl<H: FnMut(&[Key], usize) -> Answer> Simulation<H> {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use telemetry::Reason;
+
 /// An event is stored after this many attempts.
 const QUICK_ATTEMPTS: i32 = 3;
 const QUICK_DELAY: Duration = Duration::from_millis(100);
@@ -17,8 +19,8 @@ pub(crate) const UNPROVED: &str = "the handler answered 2xx, but the id is not i
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) outcome: Outcome,
-    /// The status and the start of the body, or the client's error.
-    pub(crate) text: String,
+    /// The status or the client's error. Only its full text has an excerpt of the body.
+    pub(crate) reason: Reason,
     pub(crate) took: Duration,
 }
 
@@ -144,10 +146,10 @@ impl History {
 
     /// Counts an attempt after which the event is not in the inbox.
     pub(super) fn record(&mut self, answer: Answer, is_probe: bool, policy: &Policy) -> Verdict {
-        let Answer { outcome, text, took } = answer;
+        let Answer { outcome, reason, took } = answer;
         self.attempts = self.attempts.saturating_add(1);
         self.failure = Some(outcome.failure().unwrap_or(Failure::NoProof));
-        self.error = text;
+        reason.text().clone_into(&mut self.error);
 
         // A broken connection may be an idle one that the server has closed, but the event may also crash the handler.
         let quick_attempts = if outcome.may_commit() { 2 } else { QUICK_ATTEMPTS };

@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 use events::{Place, internal::RawRecord};
 use fastrand::Rng;
 use messaging::internal::{TopicPartition, Verbatim};
+use telemetry::Reason;
 use uuid::Uuid;
 
 use super::{retry::History, *};
@@ -192,8 +193,11 @@ impl World {
             }
         }
 
-        let answer =
-            Answer { outcome: fault.unwrap_or(Outcome::Success), text: String::new(), took: Duration::ZERO };
+        let answer = Answer {
+            outcome: fault.unwrap_or(Outcome::Success),
+            reason: Reason::plain(""),
+            took: Duration::ZERO,
+        };
         self.delivery.answered(request, answer, self.now);
     }
 
@@ -381,7 +385,11 @@ fn attempts(outcome: Outcome) -> impl Iterator<Item = Duration> {
     };
     let mut history = History::default();
     std::iter::successors(Some(Duration::ZERO), move |time| {
-        match history.record(Answer { outcome, text: String::new(), took: Duration::ZERO }, false, &policy) {
+        match history.record(
+            Answer { outcome, reason: Reason::plain(""), took: Duration::ZERO },
+            false,
+            &policy,
+        ) {
             Verdict::RetryAfter(delay) | Verdict::Store(Schedule::After { delay, .. }) => {
                 assert!(delay <= policy.max_delay);
                 Some(*time + delay)

@@ -68,7 +68,7 @@ async fn failed_batch_is_logged_with_the_trace_of_an_event_that_it_processed() {
     let run = run_to_end(PROGRAM, &["--exit-when-idle"], &settings).await;
 
     let log = String::from_utf8(run.stderr).unwrap();
-    let failure = log.lines().find(|line| line.contains("the shelf has collapsed")).expect(&log);
+    let failure = log.lines().find(|line| line.contains("SQLSTATE P0001")).expect(&log);
     let failure: serde_json::Value = serde_json::from_str(failure).unwrap();
     assert_eq!(failure["trace_id"], trace_id, "{failure}");
 }
