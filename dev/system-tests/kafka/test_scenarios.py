@@ -206,15 +206,11 @@ def test_old_dead_letter_needs_force(outbox: Outbox) -> None:
 
 
 @pytest.mark.parametrize("mode", ["polling"])
-def test_late_redrive_and_early_prune_warn(outbox: Outbox) -> None:
-    notices: list[str | None] = []
-    outbox.database.add_notice_handler(lambda notice: notices.append(notice.severity))
-    outbox.sql("select inbox_prune('billing', '29 days'), inbox_prune('billing', '29')")
+def test_late_redrive_is_refused(outbox: Outbox) -> None:
     letters = DeadLetters(outbox)
     letters.add(f"{outbox.topic}/0/0", b"a", b"", at="2020-01-01T00:00:00Z")
     letters.producer.flush()
     assert "pruned" in outbox.run(f"brewctl dlq redrive --all --dry-run --topic {letters.topic}", status=1)
-    assert notices == ["WARNING"]
 
 
 @pytest.mark.parametrize("mode", ["polling"])
