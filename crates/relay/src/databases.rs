@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use database::ConnectionString;
+use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
 use outbox::internal::LockPolicy;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -84,9 +85,27 @@ pub async fn run_all(
         }
     }
     let running = databases.into_iter().map(|group| run_database(group, &shared, &shutdown));
-    let mut total = Report::default();
-    futures::future::try_join_all(running).await?.into_iter().for_each(|report| total.add(report));
-    Ok(total)
+    add_reports(Report::default(), FuturesUnordered::from_iter(running)).await
+}
+
+/// Adds the reports of the relays that end to `total`. An unfinished repair is returned last, because dropping the
+/// other relays would lose their repairs too.
+pub(crate) async fn add_reports(
+    mut total: Report,
+    mut ended: impl Stream<Item = Result<Report, Error>> + Unpin,
+) -> Result<Report, Error> {
+    let mut unrepaired = None;
+    while let Some(report) = ended.next().await {
+        match report {
+            Err(error @ Error::LateCopies(_)) => {
+                if let Some(earlier) = unrepaired.replace(error) {
+                    tracing::error!("{earlier}");
+                }
+            }
+            report => total.add(report?),
+        }
+    }
+    unrepaired.map_or(Ok(total), Err)
 }
 
 fn validate(Setup { source, options, .. }: &Setup) -> Result<(), Error> {
@@ -134,13 +153,8 @@ async fn run_database(
             relays.spawn(driver::run_outbox(setup, shutdown.clone()));
         }
     }
-    let published = async {
-        let mut total = Report::default();
-        while let Some(report) = relays.join_next().await {
-            total.add(report??);
-        }
-        Ok(total)
-    };
+    let ended = stream::poll_fn(|context| relays.poll_join_next(context)).map(|ended| ended?);
+    let published = add_reports(Report::default(), ended);
     let (session, interval) = (options.session(&source), Duration::from_millis(options.poll_max_ms));
     let report = tokio::select! {
         report = published => report,

@@ -34,10 +34,10 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
     let mut total = Report::default();
     loop {
         let report = run_tasks(&setup, &shutdown).await;
-        let may_have_requeued = Box::pin(late_copies::finish(&setup)).await?;
+        let may_have_requeued = Box::pin(late_copies::finish(&setup)).await;
         total.add(report?);
         // Only a drain ends without a shutdown. It must also publish the rows that the repair has made pending.
-        if !may_have_requeued || shutdown.is_cancelled() {
+        if !may_have_requeued? || shutdown.is_cancelled() {
             return Ok(total);
         }
     }

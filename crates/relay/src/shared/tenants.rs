@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, stream};
 use outbox::shared::{Schemas, matching_schemas};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -72,10 +73,8 @@ pub(crate) async fn run(
             break;
         }
     }
-    while let Some(ended) = relays.join_next().await {
-        total.add(ended?.1?);
-    }
-    Ok(total)
+    let ended = stream::poll_fn(|context| relays.poll_join_next(context));
+    crate::databases::add_reports(total, ended.map(|ended| ended?.1)).await
 }
 
 async fn next_list(
