@@ -128,6 +128,30 @@ async fn redrive_after_a_newer_event_of_the_key_needs_a_flag() {
 }
 
 #[tokio::test]
+async fn redrive_into_a_recreated_topic_that_has_the_key_needs_a_flag() {
+    let consumer = Consumer::new("a").await;
+    consumer.reject("a", 900, SystemTime::now()).await;
+    consumer.reject("b", 901, SystemTime::now()).await;
+
+    assert!(consumer.run("dlq redrive --key a").await.unwrap_err().contains("--out-of-order"));
+    consumer.run("dlq redrive --key b").await.unwrap();
+}
+
+#[tokio::test]
+async fn hold_can_be_released_once_another_replica_has_applied_its_event() {
+    let consumer = Consumer::new("a").await;
+    let Consumer { database, name, topic, .. } = &consumer;
+    consumer.reject("a", 0, SystemTime::now()).await;
+    database.execute(&format!("insert into dead_letter_waits values ('{name}', '{topic}', 'a', 0, 0)")).await;
+    consumer.run("dlq redrive --all").await.unwrap();
+    consumer.run("dlq release --key a --why early").await.unwrap_err();
+
+    database.execute(&format!("select inbox_accept('{name}', 'a0')")).await;
+    consumer.run("dlq release --key a --why applied").await.unwrap();
+    assert_eq!(database.number("select count(*) from dead_letter_waits").await, 0);
+}
+
+#[tokio::test]
 async fn redrive_of_an_event_that_may_be_pruned_needs_a_flag() {
     let consumer = Consumer::new("a").await;
     // The record's own timestamp is recent, as that of a renewed dead letter is.

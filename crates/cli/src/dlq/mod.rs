@@ -48,7 +48,7 @@ pub(crate) enum Command {
     /// Discard dead letters permanently and unblock their aggregates.
     #[command(alias = "skip")]
     Discard(decide::Decision),
-    /// Unblock an aggregate that is blocked by a dead letter which Kafka has since deleted.
+    /// Unblock an aggregate that is blocked by a dead letter which Kafka has since deleted, or whose event is applied.
     Release(release::Args),
 }
 

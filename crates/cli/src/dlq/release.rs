@@ -34,7 +34,7 @@ pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> a
             }
             let action = if dry_run { "would release" } else { "released" };
             line(format_args!(
-                "{action} {key} at {}: the dead letter of {position} has expired",
+                "{action} {key} at {}: the dead letter of {position} has expired or is applied",
                 queue.consumer
             ));
         }

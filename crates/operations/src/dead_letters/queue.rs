@@ -8,7 +8,7 @@ use std::{
 use events::{EventId, Place};
 use inbox::{
     Action,
-    internal::{Session, escape_text, watches},
+    internal::{Session, escape_text, original_offset, watches},
 };
 use messaging::{
     DeadLetter, KafkaOptions, Offsets, RangeReader,
@@ -32,7 +32,7 @@ use crate::{
     error::Context,
     failures, ranges, shop,
     spool::hash,
-    verify::inbox::oldest_id_time,
+    verify::inbox::{NumberedIds, oldest_id_time},
 };
 
 /// The default of `inbox.longest_replay_ms`.
@@ -223,12 +223,17 @@ impl Queue {
             return Ok(None);
         }
 
-        // The position in a dead letter's header can lie outside the topic.
         let retained = ranges::retained(&self.kafka, topic).await?;
         let mut firsts = Vec::new();
         for (_, partition, end) in retained.end.iter() {
-            if let Some(oldest) = oldest_of_partition.get(&partition) {
-                firsts.push((topic, partition, oldest.saturating_add(1).clamp(0, end)));
+            let Some(oldest) = oldest_of_partition.get(&partition) else { continue };
+            firsts.push((topic, partition, oldest.saturating_add(1).clamp(0, end)));
+        }
+        // A position beyond the end is from before the topic was recreated, so every record is newer.
+        for ((partition, _), oldest) in &mut oldest_of_key {
+            if *oldest >= retained.end.get(topic, *partition) {
+                *oldest = -1;
+                firsts.push((topic, *partition, 0));
             }
         }
         let from = Offsets::from_iter(firsts);
@@ -376,7 +381,8 @@ impl Queue {
         let mut to_copy = entries.clone();
         to_copy.retain(|entry| !parked.contains(&(entry.partition, entry.offset)));
 
-        // The copies come first, so that a role which may not store marks loses no dead letter.
+        // A role that may not store marks must still write the copies, and the other way round.
+        let marking = self.mark_resolved().await;
         let mut safe = parked;
         for batch in Vec::from_iter(batches(&to_copy)) {
             let letters = self.load(batch).await?;
@@ -396,7 +402,7 @@ impl Queue {
             }
         }
 
-        self.mark_resolved().await?;
+        marking?;
         let mut marked = Vec::new();
         for entry in &entries {
             if safe.contains(&(entry.partition, entry.offset)) {
@@ -549,8 +555,8 @@ impl Queue {
         waiting_rows::holds_without_rows(Session::new(&self.client, &self.consumer), &self.event_topic).await
     }
 
-    /// Finds the dead letters that still block `aggregate` although Kafka has deleted them. Returns the positions of
-    /// their original records in the event topic.
+    /// Finds the dead letters that still block `aggregate` although Kafka has deleted them, or the consumer has applied
+    /// their events. Returns the positions of their original records in the event topic.
     pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
         let mut expired =
             inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
@@ -566,8 +572,20 @@ impl Queue {
         // dead letter could appear to be deleted from Kafka while its redrive is in progress.
         let mut reader = whole_topic(&self.kafka, &self.topic).await?;
         while let Some(records) = reader.next_batch().await? {
-            for letter in records.into_iter().filter_map(DeadLetter::read) {
-                expired.retain(|position| letter.first_place != *position);
+            let letters = Vec::from_iter(records.into_iter().filter_map(DeadLetter::read));
+            let mut ids = NumberedIds::default();
+            for (number, letter) in (0..).zip(&letters) {
+                if let Some(event) = envelope(letter) {
+                    ids.push(number, letter.received.outbox_id(), event.event_id.0);
+                }
+            }
+
+            // A consumer that holds no keys leaves the hold behind when it applies a redriven event.
+            let applied = ids.in_inbox(Session::new(&self.client, &self.consumer)).await?;
+            for (_, letter) in (0..).zip(&letters).filter(|(number, _)| !applied.contains(number)) {
+                expired.retain(|hold| {
+                    letter.first_place != Place { offset: original_offset(hold.offset), ..hold.clone() }
+                });
             }
         }
         Ok(expired)
