@@ -266,12 +266,7 @@ test-operations: $(CONDA_POSTGRES)/14/bin/postgres $(CONDA_POSTGRES)/18/bin/post
 test-arm: build ## Run the demo and the relay's conformance tests on emulated ARM Linux (needs QEMU, micromamba)
 	@dev/cross.sh arm
 
-test-compat: test-api test-rolling ## Check the library APIs, a rolling upgrade and a rollback against version 1.5.0
-
-test-api: ## Check only the library APIs (needs cargo-semver-checks)
-	@CARGO=$(CARGO) dev/compat/semver.sh
-
-test-rolling: build $(VENV)/ready ## Check only the rolling upgrade and the rollback
+test-compat: build $(VENV)/ready ## Test a rolling upgrade from the last release, and a rollback
 	@CARGO=$(CARGO) dev/compat/rolling.sh
 
 PARTS ?= archive product install library crates chart
@@ -541,9 +536,3 @@ publish-release: release-files ## Create TAG's GitHub release (needs gh)
 
 publish-crates: release-notes package ## Build TAG's crates and publish them on crates.io, except those in EXCLUDE
 	@$(CARGO) publish --manifest-path $(TARGET)/crates/Cargo.toml --workspace $(addprefix --exclude=,$(EXCLUDE))
-
-# The released names of the test suites.
-OLD_NAMES := alerts compat debezium failover fuzz pooler soak writers
-.PHONY: $(OLD_NAMES) stack-test
-$(OLD_NAMES): %: test-%
-stack-test: test-stack

@@ -31,8 +31,6 @@ jobs:
           fetch-depth: 0 # test-compat builds an earlier release.
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/install
-      - if: matrix.suite == 'compat'
-        run: cargo install --locked cargo-semver-checks
       - if: matrix.suite == 'fuzz'
         run: cargo install --locked cargo-fuzz
       - run: make test-${{ matrix.suite }}

@@ -21,7 +21,7 @@ export_baseline() {
     mkdir -p "$partial"
     # With the commit's file times, Cargo would reuse what a later tree had built before its version was raised.
     git archive "$BASELINE" | tar -xm -C "$partial"
-    # Only the current compiler is sure to be installed, and cargo-semver-checks needs one format of rustdoc's output.
+    # Only the current compiler is sure to be installed.
     cp rust-toolchain.toml "$partial"
     # Cargo identifies a workspace crate by its name, version and relative path. With the same version, the baseline's
     # crates would share fingerprints and artifacts with the current ones.
@@ -32,21 +32,17 @@ export_baseline() {
     mv "$partial" "$BASELINE_SOURCE"
 }
 
-# Usage: cargo_in SOURCE OUTPUT ARGUMENT...
-# Binaries and documentation go to OUTPUT. Intermediate artifacts stay in the main target directory, so both trees
-# reuse the dependencies that they share, and neither overwrites its binaries.
-cargo_in() (
-    cd "$1" || exit
-    CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$TARGET} CARGO_TARGET_DIR=$2 "$CARGO" "${@:3}"
-)
-
 build_baseline() {
     if [[ -z ${BREW_BASELINE_BIN:-} ]]; then
         export_baseline
         # Selecting fewer packages would change the dependencies' features, and Cargo would compile them again.
-        # With the flags of `make build`, the baseline reuses its dependencies.
-        CARGO_INCREMENTAL=0 cargo_in "$BASELINE_SOURCE" "$BASELINE_TARGET" build --locked --workspace \
-            --features runtime/seeded-bugs --bins --examples
+        # With the flags of `make build`, the baseline reuses the dependencies in the main target directory. Only its
+        # binaries go elsewhere, so that they do not overwrite the current ones.
+        (
+            cd "$BASELINE_SOURCE" || exit
+            CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$TARGET} CARGO_TARGET_DIR=$BASELINE_TARGET \
+                "$CARGO" build --locked --workspace --features runtime/seeded-bugs --bins --examples
+        )
     fi
     if [[ ! -x $BASELINE_BIN/brew ]]; then
         echo "$BASELINE_BIN does not contain the baseline's binaries." >&2

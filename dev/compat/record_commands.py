@@ -1,7 +1,5 @@
 """Records a command line for every command, flag and enumerated value in the binaries' help.
 
-The lines that an earlier release's fixtures already have are left out.
-
 Usage: record_commands.py BINARIES FIXTURES
 """
 
@@ -12,13 +10,8 @@ from pathlib import Path
 
 from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, RECEIVER, run
 
-# The baseline accepts these without listing them.
-HIDDEN = [
-    "brew local broker",
-    "brew migrate --url postgres://127.0.0.1/shop",
-    "brew doctor --url postgres://127.0.0.1/shop",
-    "brew dual-write --database postgres://127.0.0.1/shop --brokers 127.0.0.1:9092",
-]
+# The manual shows this flag, but the help does not list it.
+UNLISTED = ["brew migrate --url postgres://127.0.0.1/shop"]
 # Values for arguments that have no default. The lines are only ever parsed, never executed.
 SAMPLES = {
     "[CONSUMER[:TOPIC,...]=]URL": "billing:ratings=http://127.0.0.1:8000/events",
@@ -96,16 +89,13 @@ def command_lines(binaries: Path, words: list[str]) -> Iterator[str]:
 
 
 def main(binaries: Path, fixtures: Path) -> None:
-    earlier = [file for file in fixtures.parent.glob("*/commands.txt") if file.parent != fixtures]
-    known = {line for file in earlier for line in file.read_text(encoding="utf-8").splitlines()}
     programs = ["brew", ORDERS, INVENTORY, PAYMENTS, GATEWAY, PUBLISHER, RECEIVER]
-    lines = [line for program in programs for line in command_lines(binaries, [program])] + HIDDEN
-    added = [line for line in lines if line not in known]
+    lines = [line for program in programs for line in command_lines(binaries, [program])] + UNLISTED
 
-    for line in added:
+    for line in lines:
         program, *arguments = line.split()
         run(binaries / program, *arguments, "--help")
-    (fixtures / "commands.txt").write_text("".join(f"{line}\n" for line in added), encoding="utf-8")
+    (fixtures / "commands.txt").write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
 
 
 if __name__ == "__main__":

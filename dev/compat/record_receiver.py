@@ -1,4 +1,4 @@
-"""Records a receiver's inbox and Kafka records, with each kind of waiting event, a gap and a pruning problem.
+"""Records a receiver's inbox and Kafka records, with each kind of waiting event, a gap and two stored problems.
 
 Usage: record_receiver.py BINARIES LOG_FOLDER FIXTURES
 """
@@ -6,6 +6,7 @@ Usage: record_receiver.py BINARIES LOG_FOLDER FIXTURES
 import json
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -27,7 +28,7 @@ from record_shop import (
 )
 from shop import PUBLISHER, RECEIVER, Shop, run, wait_until
 
-CONSUMER = "compat-jugs"
+CONSUMER = "compat-bowls"
 FAILING_EVENTS = {"cup-1=2": 422, "cup-3=1": 500}
 REFUSE_DELETES = """
     create function refuse() returns trigger language plpgsql as $$ begin raise 'ids must stay'; end $$;
@@ -67,13 +68,19 @@ def receive_all(outbox: Outbox, handler: str) -> None:
     receiver.stop()
 
 
-def store_pruning_problem(outbox: Outbox, handler: str, inbox: str) -> None:
+def store_problems(outbox: Outbox, handler: str, inbox: str, stop_handler: Callable[[], None]) -> None:
+    """Makes the receiver store why it cannot prune, and why it is not ready."""
+
+    def wait_for_row(rows: str) -> None:
+        wait_until(rows, lambda: run("psql", "-XAtc", f"select exists (select from {rows})", inbox).strip() == "t")
+
     run("psql", "-Xc", REFUSE_DELETES, inbox)
     settings = {"CONSUMER": CONSUMER, "TOPICS": outbox.topic, "HANDLER__URL": handler, "INBOX__PRUNE_EVERY_MS": "200"}
     receiver = outbox.shop.start(outbox.binaries, RECEIVER, **settings)
 
-    is_stored = "select count(pruning_problem) > 0 from inbox_offsets"
-    wait_until("the pruning problem", lambda: run("psql", "-XAtc", is_stored, inbox).strip() == "t")
+    wait_for_row("inbox_offsets where pruning_problem is not null")
+    stop_handler()
+    wait_for_row("inbox_consumers where problem like 'unavailable:%'")
     receiver.stop()
     run("psql", "-Xc", "drop function refuse cascade", inbox)
 
@@ -107,7 +114,8 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
         append(outbox, "cup-2", 1)
         append(outbox, "cup-3", 1)
         outbox.drain()
-        handler = start_handler(cleanup, inbox)
+        serving = cleanup.enter_context(ExitStack())
+        handler = start_handler(serving, inbox)
         receive_all(outbox, handler)
 
         append(outbox, "cup-2", 2)
@@ -123,14 +131,15 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
         ]
         delete_records(shop.brokers, outbox.topic, gap_ends)
         receive_all(outbox, handler)
-        store_pruning_problem(outbox, handler, inbox)
+        store_problems(outbox, handler, inbox, serving.close)
 
         folder = fixtures / "receiver"
         write_fixture(folder / "inbox.sql", dump_database(inbox))
         write_fixture(folder / "records.jsonl", "".join(json.dumps(record) + "\n" for record in records))
         write_fixture(folder / "group.json", json.dumps(describe_group(shop.brokers, CONSUMER, outbox.topic)) + "\n")
         outbox.env["DATABASE_URL"] = inbox
-        outputs = outbox.json_fields(f"dlq list --of {CONSUMER}", f"inbox status --of {CONSUMER}")
+        commands = ["dlq list", "inbox status", "inbox pause --dry-run", "inbox redrive --all --dry-run"]
+        outputs = outbox.json_fields(*(f"{command} --of {CONSUMER}" for command in commands))
         store_json_fields(fixtures, {"receiver": outputs})
 
 

@@ -5,6 +5,7 @@ Usage: record_shop.py BINARIES LOG_FOLDER FIXTURES
 
 import json
 import re
+import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -26,6 +27,8 @@ GROUPS = {
     "brew.payments.v1": [ORDERS],
     DEAD_LETTERS: [],
 }
+# With isolation, an event that violates a constraint would wait instead of becoming a dead letter.
+HOLD_BEHIND_DEAD_LETTERS = {"CONSUMER__ISOLATE_FAILURES": "false", "CONSUMER__DEAD_LETTER_AGGREGATES_WAIT": "true"}
 TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "float", bool: "boolean"}
 
 # For each command, the types seen at each field path.
@@ -74,7 +77,7 @@ class Scenario:
 
     def create_finished_orders(self) -> None:
         self.start(PUBLISHER)
-        self.start(INVENTORY, CONSUMER__DEAD_LETTER_AGGREGATES_WAIT="true")
+        self.start(INVENTORY, **HOLD_BEHIND_DEAD_LETTERS)
         self.start(PAYMENTS, GATEWAY__TIMEOUT_MS="10000")
         # The provider is not running yet.
         self.start(ORDERS, ORDERS__ANSWER_TIMEOUT_MS="5000")
@@ -94,6 +97,18 @@ class Scenario:
         self.brew("dlq redrive --all --why fixed")
         self.brew("verify --wait 60s")
 
+    def extend_locked_order(self, number: int) -> subprocess.Popen[bytes]:
+        """Stalls the pipeline. The order's extension stays stored while the returned session holds its lock."""
+        lock = f"select from orders where id = {number} for key share"
+        command = ["psql", "-XqAt", "-c", "begin", "-c", lock, "-f", "-", self.shop.database_url(ORDERS)]
+        session = self.shop.cleanup.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE))
+
+        self.stop(INVENTORY)
+        self.wait_for_row(ORDERS, "pipeline_probe where flowing_at < now() - interval '10 seconds'")
+        self.start(INVENTORY, **HOLD_BEHIND_DEAD_LETTERS)
+        self.wait_for_row(ORDERS, f"deadline_extensions where order_id = {number}")
+        return session
+
     def create_open_orders(self) -> None:
         with self.failing_stock_commits():
             self.place(7, "cappuccino", until="payment = 'captured'")
@@ -107,10 +122,13 @@ class Scenario:
         self.wait_for_row(ORDERS, "outbox where held and parked_at is null")
 
         # The provider books both calls, and payment-service dies while it waits for the responses.
+        self.start(GATEWAY, MISBEHAVE__HANG_MS="60000")
+        self.start(PAYMENTS, GATEWAY__TIMEOUT_MS="45000")
         self.place(9, "flat-white --token tok_timeout_once", until="stock = 'committed'")
         self.wait_for_row(GATEWAY, "ledger where reference = 'order-9' and operation = 'capture'")
         self.place(10, "latte --token tok_timeout_once", until="stock = 'reserved'")
         self.wait_for_row(GATEWAY, "ledger where reference = 'order-10'")
+        lock = self.extend_locked_order(10)
         wait_until("all offsets are committed", lambda: is_consumed(self.shop.brokers))
         self.running.pop(PAYMENTS).kill()
         self.running.pop(GATEWAY).kill()
@@ -122,6 +140,7 @@ class Scenario:
         self.stop(PUBLISHER)
         self.place(12, "croissant=3")
         self.stop(ORDERS)
+        lock.communicate()
 
     def json_fields(self, *commands: str) -> Outputs:
         return {command: describe_fields(self.brew(f"{command} --json")) for command in commands}

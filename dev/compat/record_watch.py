@@ -24,7 +24,7 @@ from record_shop import (
 )
 from shop import Shop, wait_until
 
-CONSUMER = "compat-pots"
+CONSUMER = "compat-kettles"
 
 
 def skip(outbox: Outbox, key: str) -> None:
@@ -58,7 +58,8 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
         shop = Shop(cleanup, logs)
         outbox = Outbox(shop, binaries, fixtures.name, "watch")
         outbox.migrate("--inbox")
-        outbox.run("brew", f"inbox watch --of {CONSUMER} --topic {outbox.topic} --delay 1s --ignore-type noise")
+        ignored = "--ignore-type noise --ignore-topic chatter"
+        outbox.run("brew", f"inbox watch --of {CONSUMER} --topic {outbox.topic} --delay 1s {ignored}")
 
         append(outbox, "cup-1", 1)
         outbox.sql(f"select inbox_accept('{CONSUMER}', event_id::text) from outbox")

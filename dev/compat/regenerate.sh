@@ -6,21 +6,18 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=dev/compat/baseline.sh
 source dev/compat/baseline.sh
 
-# By default, record only the kinds of state that the baseline has introduced.
-(($# > 0)) || set -- watch
+# By default, run every recorder that stores JSON fields.
+(($# > 0)) || set -- shop connector maintenance timers receiver watch
 
 build_baseline
 make "${CARGO_TARGET_DIR:-target}/python/bin/ready"
 
 fixtures=dev/compat/fixtures/$BASELINE
 mkdir -p "$fixtures/settings"
-git show "$BASELINE:crates/brew-outbox/examples/library.rs" >"$fixtures/library.rs"
-# The shop's upgrade test starts each service with its release's settings.
-services=(outbox-publisher inbox-receiver)
-[[ " $* " != *" shop "* ]] || services+=(order-service inventory-service payment-service payment-gateway)
-for service in "${services[@]}"; do
+for service in outbox-publisher inbox-receiver order-service inventory-service payment-service payment-gateway; do
     git show "$BASELINE:services/$service/config/default.toml" >"$fixtures/settings/$service.toml"
 done
+python3 dev/compat/record_programs.py "$BASELINE" "$fixtures"
 python3 dev/compat/record_commands.py "$BASELINE_BIN" "$fixtures"
 
 for recorder in "$@"; do

@@ -10,8 +10,5 @@ build_baseline
 "$current/brew" local run --profile compat --fast -- \
     python3 dev/compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"
 
-# Version 1.2.0 has no waiting events, so its upgrade has other steps.
-tests=(dev/system-tests/upgrade/test_{receiver,connector}_upgrade.py)
-[[ $BASELINE != 44ceb01* ]] || tests=(dev/system-tests/upgrade/test_receiver_1_2.py)
 BREW_BIN=$current BREW_BASELINE_BIN=$BASELINE_BIN "$current/brew" local run --profile compat --fast -- \
-    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. "${tests[@]}" --logs="$WORK/logs/receiver"
+    "$TARGET/python/bin/pytest" -c dev/pytest.ini --rootdir=. dev/system-tests/upgrade --logs="$WORK/logs/receiver"

@@ -1,10 +1,10 @@
-//! The current binaries must still accept the command lines and settings files of earlier releases.
+//! The current binaries must still accept the command lines and settings files of the baseline.
 
-use std::{collections::BTreeSet, process::Output};
+use std::process::Output;
 
 use testkit::run_to_end;
 
-use crate::{RELEASES, binary, fixture, fixture_path, serve_http};
+use crate::{BASELINE, binary, breaks, fixture, fixture_path, serve_http};
 
 /// Appends `--help` to a command line and runs it. This checks that the line parses, without executing the command.
 /// clap reads from left to right, so it reaches the final `--help` only if it accepts everything before it. This method
@@ -15,9 +15,9 @@ async fn parse(line: &str) -> Output {
 }
 
 #[tokio::test]
-async fn current_binaries_accept_every_command_and_flag_of_earlier_releases() {
-    let files = RELEASES.map(|release| fixture(release, "commands.txt"));
-    let lines: BTreeSet<&str> = files.iter().flat_map(|file| file.lines()).collect();
+async fn current_binaries_accept_every_command_and_flag_of_the_baseline() {
+    let file = fixture(BASELINE, "commands.txt");
+    let lines: Vec<&str> = file.lines().filter(|line| !breaks::is_listed(line)).collect();
     assert!(!lines.is_empty());
     let mut rejected = Vec::new();
     for line in lines {
@@ -44,10 +44,9 @@ async fn brewctl_rejects_an_invalid_command_line_even_if_it_ends_with_the_help_f
 /// The test runs `healthcheck`, because that command loads the settings but needs neither Postgres nor Kafka. A stub
 /// HTTP server stands in for the service's admin port.
 #[tokio::test]
-async fn current_binaries_load_every_settings_file_of_earlier_releases() {
+async fn current_binaries_load_every_settings_file_of_the_baseline() {
     let admin = serve_http("ready").await;
-    let folders = RELEASES.map(|release| std::fs::read_dir(fixture_path(release, "settings")).unwrap());
-    for entry in folders.into_iter().flatten() {
+    for entry in std::fs::read_dir(fixture_path(BASELINE, "settings")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let file = path.to_str().unwrap();

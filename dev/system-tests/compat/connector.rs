@@ -6,7 +6,7 @@ use testkit::TestDatabase;
 
 use crate::{
     fixture_path, json_fields,
-    outboxes::{Release, RestoredOutbox, Stored, V1_2, V1_3, V1_4, read_topic, restore},
+    outboxes::{Release, RestoredOutbox, Stored, V1_2, V1_3, V1_4, V1_6, read_topic, restore},
 };
 
 /// Version 1.3.0 stores its gap in `connector`, and later versions store theirs in `gaps`.
@@ -42,7 +42,9 @@ async fn stored_gap_can_be_accepted_after_the_upgrade() {
 
 #[tokio::test]
 async fn gap_of_a_running_stream_can_be_accepted_after_the_upgrade() {
-    finish(V1_4, 1).await;
+    for release in [V1_4, V1_6] {
+        finish(release, 1).await;
+    }
 }
 
 async fn finish(release: Release, stored_gaps: usize) {
@@ -60,13 +62,13 @@ async fn finish(release: Release, stored_gaps: usize) {
 
     brew.run_publisher("--exit-when-drained").await;
     assert_eq!(published_keys(&topic).await, ["cup-1", "cup-3", "cup-3"]);
-    json_fields::check(&brew, &[release.commit], "connector parked").await;
+    json_fields::check(&brew, release.commit, "connector parked").await;
 
     brew.run("outbox redrive --all").await;
     brew.run_publisher("--exit-when-drained").await;
     assert_eq!(sorted_by_key(read_topic(&topic).await), sorted_by_key(expected));
     assert_eq!(brew.json("outbox parked").await, json!([]));
-    json_fields::check(&brew, &[release.commit], "connector drained").await;
+    json_fields::check(&brew, release.commit, "connector drained").await;
 
     database
         .execute(&format!("insert into events values (default, '{topic}', 'cup-4', 'filled', '{{}}')"))

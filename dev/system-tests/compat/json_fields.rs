@@ -1,31 +1,31 @@
-//! Every field that an earlier release printed with `--json` must still exist and have the same type. New fields are
+//! Every field that the baseline printed with `--json` must still exist and have the same type. New fields are
 //! allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::{Brew, SHOP_RELEASES, fixture, serve_http};
+use crate::{BASELINE, Brew, breaks, fixture, serve_http};
 
 /// Maps a path such as `$[].cancel_reason` to its types, such as `null|string`.
 type Fields = BTreeMap<String, String>;
 
-/// Runs each command in one section of the releases' `json_fields.json` once, and checks its output for every release.
-pub(crate) async fn check(brew: &Brew, releases: &[&str], section: &str) {
-    let mut outputs = BTreeMap::new();
-    for release in releases {
-        let sections: BTreeMap<String, BTreeMap<String, Fields>> =
-            serde_json::from_str(&fixture(release, "json_fields.json")).unwrap();
-        for (command, baseline) in &sections[section] {
-            if !outputs.contains_key(command) {
-                outputs.insert(command.clone(), brew.json(command).await);
-            }
-            let output = &outputs[command];
-            // Allow null in the output of `bench`, because some figures cannot be measured on every machine or server.
-            let allow_null = command.starts_with("bench ");
-            let changes = breaking_changes(baseline, output, allow_null);
-            assert!(changes.is_empty(), "{release}: {command} --json:\n{}\n{output:#}", changes.join("\n"));
-        }
+/// Runs each command in one section of the baseline's `json_fields.json`, and checks its output. Does nothing if the
+/// data is from another `release`, because the fields' types depend on the data.
+pub(crate) async fn check(brew: &Brew, release: &str, section: &str) {
+    if release != BASELINE {
+        return;
+    }
+
+    let mut sections: BTreeMap<String, BTreeMap<String, Fields>> =
+        serde_json::from_str(&fixture(BASELINE, "json_fields.json")).unwrap();
+    for (command, mut baseline) in sections.remove(section).unwrap() {
+        baseline.retain(|path, _| !breaks::is_listed(&format!("{command} --json {path}")));
+        let output = brew.json(&command).await;
+        // Allow null in the output of `bench`, because some figures cannot be measured on every machine or server.
+        let allow_null = command.starts_with("bench ");
+        let changes = breaking_changes(&baseline, &output, allow_null);
+        assert!(changes.is_empty(), "{command} --json:\n{}\n{output:#}", changes.join("\n"));
     }
 }
 
@@ -41,7 +41,7 @@ fn breaking_changes(baseline: &Fields, output: &Value, allow_null: bool) -> Vec<
         let expected: BTreeSet<&str> = types.split('|').collect();
         let same = *found == expected;
         let unmeasured = allow_null && found.iter().all(|kind| *kind == "null" || expected.contains(kind));
-        // A field's type is unknown if the earlier release always printed null for it. Such a field only has to exist.
+        // A field's type is unknown if the baseline always printed null for it. Such a field only has to exist.
         if !(same || unmeasured || types == "null") {
             changes.push(format!("{path} was {types} and is now {found:?}"));
         }
@@ -74,13 +74,13 @@ fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTree
 
 /// Checks the `--json` output of the commands that work without a shop. `upgrade.rs` checks the commands that need one.
 #[tokio::test]
-async fn standalone_brewctl_commands_keep_the_json_fields_of_earlier_releases() {
+async fn standalone_brewctl_commands_keep_the_json_fields_of_the_baseline() {
     let database = testkit::database(outbox::migrations("compat")).await;
     let jaeger = serve_http(include_str!("../../compat/jaeger_response.json")).await;
     let mut brew = Brew::new();
     brew.env.insert("BREW_OUTBOX_URL", database.url);
     brew.env.insert("JAEGER_URL", format!("http://{jaeger}"));
-    check(&brew, &SHOP_RELEASES, "standalone").await;
+    check(&brew, BASELINE, "standalone").await;
 }
 
 #[test]

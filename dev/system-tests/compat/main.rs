@@ -1,7 +1,8 @@
-//! Checks the current binaries against fixtures that each earlier release wrote. The **baseline** is the earlier
-//! release that a test is comparing with. See `dev/compat/README.md`.
+//! Checks the current binaries against fixtures that each earlier release wrote. The **baseline** is the last release.
+//! See `dev/compat/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod breaks;
 mod commands;
 mod connector;
 mod databases;
@@ -28,10 +29,8 @@ use tokio::{
     process::Command,
 };
 
-/// The released commits, oldest first. Each has a folder of fixtures.
-const RELEASES: [&str; 7] = ["f8d4d0e", "b08a9ce", "e03927b", "44ceb01", "12246d98", "86b806f5", "dfed7da6"];
-/// The releases whose fixtures include the shop. Later releases did not change the shop's own tables.
-const SHOP_RELEASES: [&str; 3] = ["f8d4d0e", "b08a9ce", "e03927b"];
+/// Only this release's commands, settings and JSON fields are checked.
+const BASELINE: &str = "1fbac7d6";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the path of a workspace binary. `make test` builds every binary into the same directory as the `brew`

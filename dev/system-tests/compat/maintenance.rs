@@ -6,14 +6,20 @@ use outbox::internal::{overdue_partitions, recent_overdue};
 
 use crate::{
     json_fields,
-    outboxes::{RestoredOutbox, V1_4, read_topic, restore},
+    outboxes::{Release, RestoredOutbox, V1_4, V1_6, read_topic, restore},
 };
 
 const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[tokio::test]
 async fn overdue_partition_keeps_its_cause_and_its_row_after_the_upgrade() {
-    let RestoredOutbox { database, brew, topic, expected } = restore(V1_4, "maintenance").await;
+    for release in [V1_4, V1_6] {
+        finish(release).await;
+    }
+}
+
+async fn finish(release: Release) {
+    let RestoredOutbox { database, brew, topic, expected } = restore(release, "maintenance").await;
     brew.run_publisher("migrate").await;
     let client = database.client().await;
 
@@ -25,7 +31,7 @@ async fn overdue_partition_keeps_its_cause_and_its_row_after_the_upgrade() {
     database.execute("update outbox_control set overdue_at = now()").await;
     let findings = recent_overdue(&client).await.unwrap();
     assert!(matches!(&findings[..], [only] if only.found.contains("outbox_20200101")));
-    json_fields::check(&brew, &[V1_4.commit], "maintenance overdue").await;
+    json_fields::check(&brew, release.commit, "maintenance overdue").await;
 
     brew.run("outbox redrive --all").await;
     brew.run_publisher("--exit-when-drained").await;

@@ -23,6 +23,7 @@ const V1_1: Release = Release { commit: "e03927b", prefix: "compat-e03927b" };
 pub(crate) const V1_2: Release = Release { commit: "44ceb01", prefix: "compat-44ceb01" };
 pub(crate) const V1_3: Release = Release { commit: "12246d98", prefix: "compat-12246d98" };
 pub(crate) const V1_4: Release = Release { commit: "86b806f5", prefix: "compat-86b806f5" };
+pub(crate) const V1_6: Release = Release { commit: "1fbac7d6", prefix: "compat-1fbac7d6" };
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]

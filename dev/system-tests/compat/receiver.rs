@@ -4,7 +4,7 @@
 use serde_json::json;
 use testkit::{Handler, PostedEvent, Service, TestDatabase, until};
 
-use crate::{Brew, binary, brokers, fixture, fixture_path, json_fields, records};
+use crate::{BASELINE, Brew, binary, brokers, fixture, fixture_path, json_fields, records};
 
 /// A release's receiver. Each has its own consumer group, because the tests run side by side.
 #[derive(Clone, Copy)]
@@ -20,6 +20,8 @@ const V1_3: Receiver =
     Receiver { commit: "12246d98", topic: "compat-12246d98.receiver", consumer: "compat-mugs" };
 const V1_4: Receiver =
     Receiver { commit: "86b806f5", topic: "compat-86b806f5.receiver", consumer: "compat-jugs" };
+const V1_6: Receiver =
+    Receiver { commit: "1fbac7d6", topic: "compat-1fbac7d6.receiver", consumer: "compat-bowls" };
 /// The number of records that the offsets in the inbox have passed.
 const CONSUMED: &str = "select coalesce(sum(next_offset), 0)::bigint from inbox_offsets";
 const HELD: &str = "select count(*) from dead_letter_waits";
@@ -34,7 +36,9 @@ async fn restore(brew: &mut Brew, release: Receiver) -> TestDatabase {
     brew.run_publisher("migrate --inbox --no-outbox").await;
     // Kafka gives the restored topic a new id, which the receiver would report as a recreated topic.
     database.execute("update inbox_offsets set topic_id = null").await;
-    json_fields::check(brew, &[release.commit], "receiver").await;
+    // A stored problem expires after a minute.
+    database.execute("update inbox_consumers set problem_at = now() where problem is not null").await;
+    json_fields::check(brew, release.commit, "receiver").await;
     database
 }
 
@@ -45,10 +49,10 @@ async fn restore_kafka(brew: &Brew, release: Receiver) {
     records::restore_group(release.commit, "receiver/group.json", consumer).await;
 }
 
-/// Starts the current receiver with the release's settings. Pruning is off, so that the fixture's ids do not expire.
+/// Starts the current receiver with the baseline's settings. Pruning is off, so that the fixture's ids do not expire.
 fn start_receiver(release: Receiver, database: &TestDatabase, handler: &Handler) -> Service {
     let Receiver { topic, consumer, .. } = release;
-    let file = fixture_path(release.commit, "settings/inbox-receiver.toml");
+    let file = fixture_path(BASELINE, "settings/inbox-receiver.toml");
     let arguments =
         ["--config", file.as_str(), "--consumer", consumer, "--topic", topic, "--url", handler.url.as_str()];
     let brokers = brokers();
@@ -107,6 +111,16 @@ async fn pruning_problem_survives_the_upgrade_with_the_waiting_events() {
     let status = brew.run(&format!("inbox status --of {}", V1_4.consumer)).await;
     assert!(status.contains("ids must stay"), "{status}");
     finish_waiting_events(&brew, V1_4, &database).await;
+}
+
+#[tokio::test]
+async fn reason_why_a_receiver_was_not_ready_survives_the_upgrade_with_the_waiting_events() {
+    let mut brew = Brew::new();
+    let database = restore(&mut brew, V1_6).await;
+
+    let status = brew.json(&format!("inbox status --of {}", V1_6.consumer)).await;
+    assert!(status[0]["receiver_problem"].as_str().unwrap().contains("unavailable"), "{status}");
+    finish_waiting_events(&brew, V1_6, &database).await;
 }
 
 async fn finish_waiting_events(brew: &Brew, release: Receiver, database: &TestDatabase) {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::{
     json_fields,
-    outboxes::{RestoredOutbox, Stored, V1_2, read_topic, restore},
+    outboxes::{Release, RestoredOutbox, Stored, V1_2, V1_6, read_topic, restore},
 };
 
 /// A timer's event is created when the timer fires, so its creation time differs from the recorded one.
@@ -17,13 +17,19 @@ fn without_creation_time(mut records: Vec<Stored>) -> Vec<Stored> {
 
 #[tokio::test]
 async fn waiting_timers_fire_in_order_with_their_event_ids_after_the_upgrade() {
-    let RestoredOutbox { database, brew, topic, expected } = restore(V1_2, "timers").await;
+    for release in [V1_2, V1_6] {
+        finish(release).await;
+    }
+}
+
+async fn finish(release: Release) {
+    let RestoredOutbox { database, brew, topic, expected } = restore(release, "timers").await;
     brew.run_publisher("migrate").await;
-    json_fields::check(&brew, &[V1_2.commit], "timers waiting").await;
+    json_fields::check(&brew, release.commit, "timers waiting").await;
 
     brew.run_publisher("--exit-when-drained").await;
     assert_eq!(without_creation_time(read_topic(&topic).await), without_creation_time(expected));
-    json_fields::check(&brew, &[V1_2.commit], "timers fired").await;
+    json_fields::check(&brew, release.commit, "timers fired").await;
     brew.run_publisher("doctor").await;
 
     assert_eq!(database.number("select count(*) where outbox_cancel('distant')").await, 1);

@@ -9,10 +9,13 @@ use serde_json::json;
 use testkit::{Service, free_address, http_get, until};
 
 use crate::{
-    Brew, SHOP_RELEASES, binary, brokers,
+    BASELINE, Brew, binary, brokers,
     databases::{self, GATEWAY, INVENTORY, ORDERS, PAYMENTS, column, database},
     fixture_path, json_fields, records,
 };
+
+/// The releases whose fixtures include the shop. The others did not change the shop's own tables.
+const SHOP_RELEASES: [&str; 4] = ["f8d4d0e", "b08a9ce", "e03927b", "1fbac7d6"];
 
 /// The expected result for each order: its status, its reservation, its payment, and the operations in the provider's
 /// ledger.
@@ -64,12 +67,16 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     for table in &tables {
         table.assert_preserved().await;
     }
-    json_fields::check(brew, &[release], "stopped").await;
+    json_fields::check(brew, release, "stopped").await;
 
-    let services = start_shop(brew, release).await;
+    let services = start_shop(brew).await;
     until("orders 9 to 12 finish without an operator", async || {
         let open = "select count(*) from orders where id >= 9 and status in ('pending', 'confirmed')";
         (database(ORDERS).number(open).await == 0).then_some(())
+    })
+    .await;
+    until("the stored extensions are applied", async || {
+        (database(ORDERS).number("select count(*) from deadline_extensions").await == 0).then_some(())
     })
     .await;
     redrive_parked_row(brew).await;
@@ -78,10 +85,13 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     assert_final_states().await;
 
     let retry = brew.json("order place latte=2 croissant --key compatibility-key-2").await;
-    assert_eq!(retry["order_id"], "order-2", "the baseline's idempotency key returns the same order");
-    // Check the JSON output of the commands that need a running shop. One of them is `brewctl load`, which places two
-    // new orders and waits for them to finish.
-    json_fields::check(brew, &[release], "running").await;
+    assert_eq!(retry["order_id"], "order-2", "the release's idempotency key returns the same order");
+    // `brewctl load` places two new orders and waits for them to finish. It is one of the baseline's recorded commands.
+    if release == BASELINE {
+        json_fields::check(brew, release, "running").await;
+    } else {
+        brew.run("load --rate 2 --duration 1s").await;
+    }
     assert_eq!(column(ORDERS, "select status from orders where id > 12").await, ["completed"; 2]);
     assert_eq!(brew.json("dlq list").await, json!([]));
     assert_eq!(brew.json("outbox parked").await, json!([]));
@@ -135,7 +145,7 @@ async fn assert_final_states() {
 
 /// Starts the five services and points `brew` at them. Pruning of old outbox and inbox rows is turned off. It would
 /// eventually delete the fixtures' rows, whatever the retention period, and `brewctl verify` needs those rows.
-async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
+async fn start_shop(brew: &mut Brew) -> Vec<Service> {
     let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
     brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));
     brew.env.insert("BREW_INVENTORY_SERVICE", format!("http://{inventory}"));
@@ -165,17 +175,17 @@ async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
         ("BREW__UPKEEP__RETENTION_HOURS", "0".to_owned()),
     ];
     vec![
-        start(release, "payment-gateway", &gateway_settings).await,
-        start(release, "outbox-publisher", &publisher_settings).await,
-        start(release, "inventory-service", &inventory_settings).await,
-        start(release, "payment-service", &payment_settings).await,
-        start(release, "order-service", &consumer(ORDERS, orders)).await,
+        start("payment-gateway", &gateway_settings).await,
+        start("outbox-publisher", &publisher_settings).await,
+        start("inventory-service", &inventory_settings).await,
+        start("payment-service", &payment_settings).await,
+        start("order-service", &consumer(ORDERS, orders)).await,
     ]
 }
 
-/// Starts a service with the settings file of `release`, and waits until the service is ready.
-async fn start(release: &str, name: &str, overrides: &[(&str, String)]) -> Service {
-    let file = fixture_path(release, &format!("settings/{name}.toml"));
+/// Starts a service with the settings file of the baseline, and waits until the service is ready.
+async fn start(name: &str, overrides: &[(&str, String)]) -> Service {
+    let file = fixture_path(BASELINE, &format!("settings/{name}.toml"));
     let admin = free_address();
     let mut env = vec![("BREW__ADMIN__ADDRESS", admin.as_str()), ("RUST_LOG", "warn")];
     env.extend(overrides.iter().map(|(key, value)| (*key, value.as_str())));

@@ -12,8 +12,7 @@ from harness.installation import Installation, until
 OLD = os.environ.get("BREW_BASELINE_BIN", "")
 CHANGE = "alter publication dbz_publication set (publish = 'insert')"
 STRING = "org.apache.kafka.connect.storage.StringConverter"
-# Version 1.3.0 has no column `gaps`.
-STORED_GAP = "select coalesce(connector ->> 'gap', to_jsonb(s) #>> '{gaps,0,cause}') from spill.outbox_stream s"
+STORED_GAP = "select gaps #>> '{0,cause}' from spill.outbox_stream"
 
 
 class Connector(Installation):

@@ -11,10 +11,6 @@ mod wake;
 #[allow(dead_code, reason = "the test does not call the example's `main`")]
 mod whole_way;
 
-#[path = "../../../../dev/compat/fixtures/f8d4d0e/whole_way.rs"]
-#[expect(dead_code, reason = "the example of the first release must keep compiling unchanged")]
-mod released_whole_way;
-
 #[tokio::test]
 async fn end_to_end_example_publishes_and_applies_one_event() {
     let database = testkit::database(Vec::new()).await;

@@ -13,5 +13,6 @@ mod orders;
 mod otlp;
 mod permutations;
 mod process;
+mod released_examples;
 mod saga;
 mod vanished_host;
