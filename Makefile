@@ -267,7 +267,7 @@ test-arm: build ## Run the demo and the relay's conformance tests on emulated AR
 	@dev/cross.sh arm
 
 test-compat: build $(VENV)/ready ## Test a rolling upgrade from the last release, and a rollback
-	@CARGO=$(CARGO) dev/compat/rolling.sh
+	@$(BUILD_TESTED) --example consume && CARGO=$(CARGO) dev/compat/rolling.sh
 
 PARTS ?= archive product install library crates chart
 test-install: build $(VENV)/ready ## Test the archive, `cargo install --git`, the Rust guide, the crates and the chart outside the checkout

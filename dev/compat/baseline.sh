@@ -23,6 +23,8 @@ export_baseline() {
     git archive "$BASELINE" | tar -xm -C "$partial"
     # Only the current compiler is sure to be installed.
     cp rust-toolchain.toml "$partial"
+    # The upgrade of a Rust consumer runs the same program on both versions of the library.
+    cp crates/brew-outbox/examples/consume.rs "$partial/crates/brew-outbox/examples"
     # Cargo identifies a workspace crate by its name, version and relative path. With the same version, the baseline's
     # crates would share fingerprints and artifacts with the current ones.
     if grep -qxF "$(grep -m1 '^version = ' Cargo.toml)" "$partial/Cargo.toml"; then

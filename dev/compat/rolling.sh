@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Upgrades the shop, a receiver and a connector on a temporary Postgres and Kafka. Build the current binaries first.
+# Upgrades the shop, a receiver, a Rust consumer and a connector on a temporary Postgres and Kafka. Build the current binaries first.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=dev/compat/baseline.sh
