@@ -36,5 +36,5 @@ record_version := format('insert into %s.%I (version, applied_at) values ($1, ex
 if ('outbox_0001_create_outbox' = any (applied) or to_regclass(quote_ident(current_schema) || '.outbox') is not null)
     and (:is_foreign_table) then
     raise exception 'a table named outbox exists, and Brew did not create it'
-        using hint = '`outbox-publisher migrate --adopt` shows how to publish from it. Or add ?schema=brew to the URL.';
+        using hint = '`outbox-publisher migrate --adopt` shows your options. Or add the URL parameter schema=brew.';
 end if;

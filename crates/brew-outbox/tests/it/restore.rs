@@ -233,7 +233,7 @@ async fn consumer_fails_and_suggests_migrating_if_a_restored_backup_lacks_the_in
     fixture.publish(&fixture.append_sql(1, 10)).await;
     fixture.consumer.clone().drain(each(record)).await.unwrap();
     let old_backup = "truncate seen, processed_outbox_ids; drop table inbox_offsets;
-                      delete from seaql_migrations where version like 'inbox_0006%'";
+                      delete from seaql_migrations where version >= 'inbox_0006'";
     fixture.database.execute(old_backup).await;
     let error = fixture.consumer.clone().drain(each(record)).await.unwrap_err();
     assert!(error.to_string().contains("migrate --inbox"), "{error}");
