@@ -180,6 +180,11 @@ run_slow() {
         echo "No slow test guards the files that have changed since $1."
         return
     fi
+    if (($(wc -l <<<"$patterns") > ${BREW_SLOW_SAMPLE:-1000})); then
+        echo "Running $BREW_SLOW_SAMPLE of the selected lines of slow_tests.txt. For all, run: make test-slow SINCE=$1"
+        patterns=$(sort --random-sort --random-source=<(sha512sum <<<"${BREW_FAULT_SEED:-}") <<<"$patterns" |
+            sed -n "1,${BREW_SLOW_SAMPLE}p")
+    fi
 
     list_all
     with_patterns listed "$patterns" <"$RESULTS/all" >"$RESULTS/tests"
