@@ -14,7 +14,7 @@ from harness.deployment import Replica
 from harness.kafka_cluster import KafkaCluster
 from harness.network import HOST, free_port
 from harness.postgres_cluster import SUPERUSER, PostgresCluster
-from harness.processes import Command, Process, Supervisor
+from harness.processes import Command, Process, Supervisor, log
 
 from .plan import SERVICES, Plan
 from .sources import CONNECTOR_FILE, EVENTS_TOPIC, HISTORY, POINTS_TOPIC, SOURCES, Source
@@ -26,6 +26,8 @@ TOPICS = {"first": EVENTS_TOPIC, "second": POINTS_TOPIC}
 KAFKA_USER = "brew-operator"
 # Tells the soak's own sessions from Brew's.
 APPLICATION_NAME = "soak"
+# A publisher that stops during an outage exits with 1 after one of these messages. Both concern compacted topics.
+ABANDONED_WORK = [b"exiting with work that no other process will retry", b"may end on an old event"]
 # There is no unique key, so a duplicate is visible.
 EFFECTS = """
     create table effects (n bigserial, key text, number bigint, at timestamptz default clock_timestamp());
@@ -108,7 +110,16 @@ class System:
         self.write_files()
 
     def stop_replica(self, name: str) -> None:
-        self.supervisor.stop_gracefully(self.replicas.pop(name).process)
+        process = self.replicas.pop(name).process
+        self.supervisor.restart_exited()
+        log_size = process.log_file.stat().st_size
+        status = process.stop()
+
+        output = process.log_file.read_bytes()[log_size:]
+        if status == 1 and any(message in output for message in ABANDONED_WORK):
+            log(f"  {name} abandoned a batch or its repair")
+        elif status:
+            self.supervisor.report(f"{name} exited with {status} after SIGTERM")
         self.write_files()
 
     def receiver_line(self, service: str) -> str:
