@@ -46,6 +46,7 @@ SQL
 """
 NEW_MIGRATIONS = [
     "crates/outbox/migrations/0031_*.down.sql",
+    "crates/inbox/migrations/0013_*.down.sql",
     "crates/inbox/migrations/0012_*.down.sql",
     "crates/inbox/migrations/0011_*.down.sql",
 ]
@@ -179,10 +180,10 @@ def use_iam_for_the_publisher(site: Site) -> None:
 def upgrade(site: Site) -> None:
     """Reverts the newest migrations first."""
     files = " ".join(f"{ROOT}/{pattern}" for pattern in NEW_MIGRATIONS)
-    forget = "delete from outbox_migrations where version ~ '^(outbox_0031|inbox_001[12])'"
+    forget = "delete from outbox_migrations where version ~ '^(outbox_0031|inbox_001[123])'"
     site.run(f"""(echo "set search_path = brew; {forget};"; cat {files}) | psql "$ADMIN_URL" -1 -v ON_ERROR_STOP=1""")
 
-    assert "applied 3 migration(s)" in site.run(INSTALL)
+    assert "applied 4 migration(s)" in site.run(INSTALL)
     site.run('DATABASE_URL="$OPERATOR_URL" brewctl inbox status')
     site.follow_one_event()
 
