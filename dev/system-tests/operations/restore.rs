@@ -52,7 +52,8 @@ fn request_of(customer: &str) -> PlaceOrderRequest {
     }
 }
 
-/// Repeats `request` until it is accepted or refused for its key. Returns the order's id, and whether it existed before.
+/// Repeats `request` until it is accepted or refused for its key. Returns the order's id, and whether it existed
+/// before.
 async fn place(shop: &Shop, request: PlaceOrderRequest) -> Result<(String, bool), Code> {
     let address = format!("http://{}", shop.addresses[ORDERS]);
     testkit::until("an answer", async || {

@@ -44,7 +44,8 @@ def repeat_all_records(app: Application) -> None:
 
     reader.assign(partitions)
     for record in reader.consume(count_records(), 30):
-        app.producer.produce(app.name, record.value(), record.key(), record.partition(), headers=record.headers())
+        partition = record.partition() or 0
+        app.producer.produce(app.name, record.value(), record.key(), partition, headers=record.headers())
     app.producer.flush()
     app.await_offsets(count_records())
     reader.close()

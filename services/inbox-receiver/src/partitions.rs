@@ -149,7 +149,8 @@ impl<'a> Partitions<'a> {
     /// - The topic was recreated. librdkafka keeps the old topic's offsets and leader epochs.
     /// - The partition needs a seek, and retention has deleted the offset that librdkafka was fetching. librdkafka may
     ///   then be looking up the log's start. It would repeat that lookup after the seek, and the resulting step back
-    ///   would look like a truncation. `auto.offset.reset=error` prevents the lookup, but hides where a truncation ends.
+    ///   would look like a truncation. `auto.offset.reset=error` prevents the lookup, but hides where a truncation
+    ///   ends.
     fn check_member(&mut self, name: &TopicPartition, log: &PartitionLog, delivery: &Delivery) {
         if let Some(id) = log.topic_id {
             self.needs_new_member |= *self.topic_ids.entry(name.topic.clone()).or_insert(id) != id;

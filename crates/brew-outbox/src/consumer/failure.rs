@@ -24,8 +24,8 @@ pub struct Failure {
 /// Decides whether a consumer that isolates failures lets the event wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// An exception from PL/pgSQL, an exceeded limit, a missing row or a failed conversion. A draining consumer isolates
-    /// only these.
+    /// An exception from PL/pgSQL, an exceeded limit, a missing row or a failed conversion. A draining consumer
+    /// isolates only these.
     EventError,
     /// Postgres has refused the handler's data, with SQLSTATE class 22, 23 or 44.
     InvalidData,

@@ -124,8 +124,8 @@ impl Consumer {
     /// such a success, the consumer assumes an outage. It then makes at most one dead letter a minute, from the fifth
     /// minute on.
     ///
-    /// [`Self::drain`] isolates only classes P0 and 54 and SeaORM's errors, and does not wait. It makes the dead letter after
-    /// three attempts, and assumes an outage if five keys of one event type fail in a row.
+    /// [`Self::drain`] isolates only classes P0 and 54 and SeaORM's errors, and does not wait. It makes the dead letter
+    /// after three attempts, and assumes an outage if five keys of one event type fail in a row.
     ///
     /// The later events of a dead letter's key are held until it is applied or discarded. To apply them instead, set
     /// `options.dead_letter_aggregates_wait` to false after this call.

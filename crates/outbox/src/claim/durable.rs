@@ -36,8 +36,8 @@ pub(super) struct Durable {
 impl Durable {
     /// Removes the rows that may not be durable, and returns the id of the first one.
     ///
-    /// The backlog of a stuck shard can fill the list. `fetched` then keeps the ids that earlier claims have seen, which
-    /// this claim's flush has covered too, so that the other shards go on.
+    /// The backlog of a stuck shard can fill the list. `fetched` then keeps the ids that earlier claims have seen,
+    /// which this claim's flush has covered too, so that the other shards go on.
     pub(super) fn filter(&self, rows: &mut Vec<FetchedRow>, fetched: &mut BTreeSet<i64>) -> Option<i64> {
         let is_durable =
             |id| id <= self.through || self.ids.binary_search(&id).is_ok() || fetched.contains(&id);

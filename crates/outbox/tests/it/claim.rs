@@ -409,7 +409,8 @@ async fn backlog_that_fills_the_flushs_list_does_not_stop_another_shard() {
     let database = testkit::database(migrations("shop")).await;
     let open = database.client().await;
     open.batch_execute("begin; select outbox_append('open', 't', '{}')").await.unwrap();
-    let backlog = "insert into outbox (aggregate_id, topic, payload) select 'a', 't', '{}' from generate_series(1, 25000);
+    let backlog = "insert into outbox (aggregate_id, topic, payload)
+                   select 'a', 't', '{}' from generate_series(1, 25000);
                    select outbox_append('b', 't', '{}')";
     database.execute(backlog).await;
     let shard = [database.number("select shard::bigint from outbox where aggregate_id = 'b'").await as i16];
