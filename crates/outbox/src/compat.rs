@@ -9,7 +9,7 @@ use crate::{
     Claim, Error, Leader, Mode, NewEvent, Progress, Session, SessionOptions, StartedStream, StreamStart,
     StreamStatus,
     connection::{Primary, RELAY},
-    install::{applied_migrations, drift::OUTBOX},
+    install::{expected::OUTBOX, history::applied_migrations},
     lane::to_micros,
 };
 

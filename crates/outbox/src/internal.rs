@@ -18,14 +18,16 @@ pub use crate::{
         allow_silence, connect_as, connect_for_command, connect_for_relay, connect_with_check_interval,
         limit_silence, own_schema,
     },
+    drift::{Drift, MIGRATE, Part, drift, drift_interval},
     install::{
-        drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
+        expected::table_names,
         install_sql_for_url,
         privileges::{grant_publisher_sql, grant_role_sql, missing_grants, run_grants},
     },
     maintenance::{
         LockPolicy, Overdue, maintain, overdue_partitions, recent_overdue, require_all_rows, store_overdue,
     },
+    quote::shell_word,
     wal::check_standby_names,
 };
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use database::Decider;
 use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Type};
 
-use crate::{Error, install::quoted, shared::Sequence};
+use crate::{Error, quote::quoted, shared::Sequence};
 
 /// A timer is overdue if it is still waiting this long after its time. The alert `TimersAreOverdue` has the same limit.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);

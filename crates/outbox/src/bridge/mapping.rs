@@ -2,8 +2,6 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use super::{Bridge, Error, review::sends_object_id, script::set_local_sql};
-
 /// Why `--pending` must not read the current time.
 pub(super) const READS_CLOCK: &str = "depends on the current time, but the trigger evaluates it only once, at commit; \
     a row that is not due by then is never published";
@@ -80,45 +78,5 @@ impl Mapping {
         let Some(pending) = &self.pending else { return Ok(false) };
         let sql = include_str!("../../sql/bridge/reads_clock.sql");
         client.query_typed_one(sql, &[(pending, Type::TEXT)]).await?.try_get(0)
-    }
-
-    /// Lets Postgres parse each expression as the source table's owner, without running it. Returns the payload's type.
-    pub(super) async fn check(&self, client: &mut Client, bridge: &Bridge) -> Result<Type, Error> {
-        let Bridge { table, alias, owner, .. } = bridge;
-        if self.reads_clock(client).await? {
-            return Err(Error::Unsuitable(format!("--pending {READS_CLOCK}")));
-        }
-        let rows = format!("from (table {table}) as {alias}");
-        let select = |sql: &str, cast: &str| format!("select ({sql})::{cast} {rows}");
-        let statements = [
-            ("--key", Some(select(&self.key, "text"))),
-            ("--topic", Some(select(&self.topic, "text"))),
-            ("--id", self.id.as_deref().map(|sql| select(sql, "text"))),
-            ("--type", self.event_type.as_deref().map(|sql| select(sql, "text"))),
-            ("--headers", self.headers.as_deref().map(|sql| select(sql, "jsonb"))),
-            ("--pending", Some(format!("select {rows} where ({})", self.pending()))),
-            ("--order-by", Some(format!("select {rows} order by {}", self.order_by()))),
-            ("--done", self.done_sql(table, alias, "false")),
-            // The payload comes last, because its type is the result.
-            ("--payload", Some(format!("select coalesce(({}), null) {rows}", self.payload))),
-        ];
-        let tx = database::session::begin(client).await?;
-        tx.batch_execute(&format!("{}set local row_security = on; set local role {owner}", set_local_sql()))
-            .await?;
-        let mut payload_type = Type::UNKNOWN;
-        for (flag, sql) in statements {
-            let Some(sql) = sql else { continue };
-            let statement = tx.prepare(&sql).await.map_err(|error| match error.as_db_error() {
-                Some(cause) => Error::Unsuitable(format!("{flag}: {}", cause.message())),
-                None => error.into(),
-            })?;
-            payload_type = statement.columns().first().map_or(Type::UNKNOWN, |column| column.type_().clone());
-        }
-        tx.rollback().await?;
-
-        if payload_type == Type::OID {
-            return Err(Error::Unsuitable(sends_object_id(&self.payload)));
-        }
-        Ok(payload_type)
     }
 }

@@ -33,9 +33,11 @@ use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Ty
 pub use mapping::Mapping;
 pub use status::{Status, bridges, suggestions};
 
-use crate::{install::retry_on_locks, install_sql};
-use definition::Payload;
-use script::Purpose;
+use crate::{install::retry_on_locks, install_sql, quote::quoted};
+use definition::{Definition, Payload};
+use mapping::READS_CLOCK;
+use review::sends_object_id;
+use script::{CONDITION, Purpose, functions, set_local_sql, trigger_is_current_sql};
 
 /// The header that stores why a bridge could not map a row.
 pub const ERROR_HEADER: &str = "outbox-bridge-error";
@@ -200,7 +202,7 @@ impl Bridge {
         define: &str,
     ) -> Result<Vec<Sample>, Error> {
         let tx = begin(client).await?;
-        tx.batch_execute(&(define.to_owned() + &script::set_local_sql())).await?;
+        tx.batch_execute(&(define.to_owned() + &set_local_sql())).await?;
         let rows =
             tx.query(&format!("select * from {}_trial({SAMPLE_ROWS}::bigint)", self.function()), &[]).await?;
         tx.batch_execute(&self.copy_sql(mapping, SAMPLE_ROWS)).await?;
@@ -241,7 +243,7 @@ impl Bridge {
         mapping: &Mapping,
         purpose: Purpose,
     ) -> Result<String, Error> {
-        let is_binary = mapping.check(client, self).await? != Type::JSONB;
+        let is_binary = self.check_mapping(client, mapping).await? != Type::JSONB;
         let payload = if is_binary { Payload::Binary } else { Payload::Jsonb };
         Ok(self.define_sql(mapping, payload, purpose) + &self.binary_payloads_sql(is_binary))
     }
@@ -304,6 +306,143 @@ impl Bridge {
             .await?;
         tx.commit().await?;
         Ok(row.try_get("remapped")?)
+    }
+
+    /// Lets Postgres parse each expression as the source table's owner, without running it. Returns the payload's type.
+    async fn check_mapping(&self, client: &mut Client, mapping: &Mapping) -> Result<Type, Error> {
+        let Bridge { table, alias, owner, .. } = self;
+        if mapping.reads_clock(client).await? {
+            return Err(Error::Unsuitable(format!("--pending {READS_CLOCK}")));
+        }
+        let rows = format!("from (table {table}) as {alias}");
+        let select = |sql: &str, cast: &str| format!("select ({sql})::{cast} {rows}");
+        let statements = [
+            ("--key", Some(select(&mapping.key, "text"))),
+            ("--topic", Some(select(&mapping.topic, "text"))),
+            ("--id", mapping.id.as_deref().map(|sql| select(sql, "text"))),
+            ("--type", mapping.event_type.as_deref().map(|sql| select(sql, "text"))),
+            ("--headers", mapping.headers.as_deref().map(|sql| select(sql, "jsonb"))),
+            ("--pending", Some(format!("select {rows} where ({})", mapping.pending()))),
+            ("--order-by", Some(format!("select {rows} order by {}", mapping.order_by()))),
+            ("--done", mapping.done_sql(table, alias, "false")),
+            // The payload comes last, because its type is the result.
+            ("--payload", Some(format!("select coalesce(({}), null) {rows}", mapping.payload))),
+        ];
+        let tx = database::session::begin(client).await?;
+        tx.batch_execute(&format!("{}set local row_security = on; set local role {owner}", set_local_sql()))
+            .await?;
+        let mut payload_type = Type::UNKNOWN;
+        for (flag, sql) in statements {
+            let Some(sql) = sql else { continue };
+            let statement = tx.prepare(&sql).await.map_err(|error| match error.as_db_error() {
+                Some(cause) => Error::Unsuitable(format!("{flag}: {}", cause.message())),
+                None => error.into(),
+            })?;
+            payload_type = statement.columns().first().map_or(Type::UNKNOWN, |column| column.type_().clone());
+        }
+        tx.rollback().await?;
+
+        if payload_type == Type::OID {
+            return Err(Error::Unsuitable(sends_object_id(&mapping.payload)));
+        }
+        Ok(payload_type)
+    }
+
+    fn function(&self) -> String {
+        format!("{}.{}", self.schema, self.name)
+    }
+
+    /// Returns the statements that install the outbox, and create or replace the bridge's functions.
+    fn define_sql(&self, mapping: &Mapping, payload: Payload, purpose: Purpose) -> String {
+        let Self { table, alias, schema, name, .. } = self;
+        let function = self.function();
+        let definition = Definition::new(schema, table, alias, mapping, payload);
+        let functions = functions(&definition, schema, name, purpose);
+        let create: String = functions.iter().map(|one| one.create_sql(&function)).collect();
+        let signatures: Vec<_> =
+            functions.iter().map(|one| format!("('{name}{}', '{}')", one.suffix, one.parameters())).collect();
+        let describe = format!(
+            include_str!("../../sql/bridge/describe.sql"),
+            table_literal = quoted(table),
+            schema_literal = quoted(schema),
+            name = name,
+            expressions_literal = quoted(&mapping.expressions()),
+        );
+        let grant = format!(
+            include_str!("../../sql/bridge/grant.sql"),
+            table_literal = quoted(table),
+            schema_literal = quoted(schema),
+            name = name,
+            signatures = signatures.join(", "),
+        );
+        format!("{}{create}do {};\ndo {};\n", self.prepare_outbox, quoted(&describe), quoted(&grant))
+    }
+
+    /// Returns the statements that enable binary payloads if the outbox is still unused. With `are_needed`, the
+    /// statements then raise an error if binary payloads are still disabled.
+    fn binary_payloads_sql(&self, are_needed: bool) -> String {
+        let check = format!(
+            "begin if {are_needed} and not {}.outbox_binary_enabled() then
+                 raise exception '--payload is not jsonb, so it needs binary payloads'
+                     using hint = 'Upgrade every publisher of this outbox, then run `brewctl outbox enable-binary`.';
+             end if; end",
+            self.schema
+        );
+        let enable = format!(include_str!("../../sql/bridge/enable_binary.sql"), schema = self.schema);
+        format!("{enable}do {};\n", quoted(&check))
+    }
+
+    /// Adds a step to the bridge's first installation. The step pauses the outbox if `slot`, the replication slot of a
+    /// Debezium connector, exists.
+    pub fn pause_if_slot_exists(&mut self, slot: &str) {
+        self.prepare_outbox += &format!(
+            include_str!("../../sql/bridge/pause.sql"),
+            schema = self.schema,
+            slot_literal = quoted(slot),
+            table_literal = quoted(&self.table),
+        );
+    }
+
+    fn activate_sql(&self, mapping: &Mapping) -> String {
+        let body = format!(
+            include_str!("../../sql/bridge/activate.sql"),
+            table = self.table,
+            table_literal = quoted(&self.table),
+            function = self.function(),
+            function_literal = quoted(&self.function()),
+            copy = self.copy_expression(mapping, i64::MAX),
+            condition = CONDITION,
+            is_current = trigger_is_current_sql(),
+        );
+        format!("{SHORT_TIMEOUTS}do {};\n", quoted(&body))
+    }
+
+    fn copy_sql(&self, mapping: &Mapping, rows: i64) -> String {
+        format!("select {};\n", self.copy_expression(mapping, rows))
+    }
+
+    /// Returns an SQL expression that copies up to `rows` pending rows, and counts them. By default it copies nothing
+    /// while the trigger is enabled, because the trigger may have appended some of the pending rows. An appended row
+    /// stays pending if `done` failed, or if `done` was added to the mapping later.
+    fn copy_expression(&self, mapping: &Mapping, rows: i64) -> String {
+        let copy = format!("{}_copy({rows}::bigint)", self.function());
+        let table = quoted(&self.table);
+        match (&mapping.done, self.copies_all) {
+            (None, _) => "0".to_owned(),
+            (Some(_), true) => copy,
+            (Some(_), false) => format!(
+                "case when (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
+                             where (tgname = 'brew_bridge' or tgfoid = {}::regproc) and tgname <> 'brew_bridge_replica'
+                               and tgrelid in (select {table}::regclass
+                                               union select relid from pg_partition_tree({table})))
+                      then 0 else {copy} end",
+                quoted(&self.function())
+            ),
+        }
+    }
+
+    fn remap_sql(&self) -> String {
+        format!(include_str!("../../sql/bridge/remap.sql"), function = self.function())
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     script::Purpose,
     status::{self, CORRECT_PENDING, count_pending, repair_command},
 };
-use crate::install::drift::{Drift, Part};
+use crate::drift::{Drift, Part};
 
 /// Counting pending rows scans the source table, unless it has a matching index.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);

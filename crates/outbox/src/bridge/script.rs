@@ -1,10 +1,7 @@
 //! Builds a bridge's SQL from the templates in `sql/bridge/`.
 
-use super::{
-    Bridge, Mapping, SHORT_TIMEOUTS,
-    definition::{Definition, Payload},
-};
-use crate::install::quoted;
+use super::definition::{Definition, Payload};
+use crate::quote::quoted;
 
 /// Every bridge function runs with these settings, so that a writer's session settings cannot change an event.
 const PINNED: [&str; 7] = [
@@ -25,7 +22,7 @@ pub(super) const SUFFIXES: [&str; 7] = ["", "_event", "_map_saved", "_copy", "_p
 /// `check_function_bodies` off, and a replication worker runs no query. The trigger function cannot make this check,
 /// because Postgres 16 refuses to even queue a deferred trigger in a replication worker. The first test matters after
 /// `ENABLE TRIGGER ALL`.
-const CONDITION: &str = "current_setting('session_replication_role') = 'replica' \
+pub(super) const CONDITION: &str = "current_setting('session_replication_role') = 'replica' \
     and (current_setting('search_path') <> '' \
     or current_setting('check_function_bodies') = 'on' and current_query() is not null)";
 
@@ -64,11 +61,11 @@ impl Function {
         Self { suffix, signature: signature.to_owned(), is_definer: true, settings, body }
     }
 
-    fn parameters(&self) -> &str {
+    pub(super) fn parameters(&self) -> &str {
         self.signature.split(['(', ')']).nth(1).unwrap_or_default()
     }
 
-    fn create_sql(&self, prefix: &str) -> String {
+    pub(super) fn create_sql(&self, prefix: &str) -> String {
         let Self { suffix, signature, .. } = self;
         let security = if self.is_definer { "definer" } else { "invoker" };
         let settings: String = self.settings.iter().map(|setting| format!("set {setting}\n")).collect();
@@ -243,103 +240,4 @@ pub(super) fn functions(
         all.push(Function::definer("_trial", signature, &[], trial));
     }
     all
-}
-
-impl Bridge {
-    pub(super) fn function(&self) -> String {
-        format!("{}.{}", self.schema, self.name)
-    }
-
-    /// Returns the statements that install the outbox, and create or replace the bridge's functions.
-    pub(super) fn define_sql(&self, mapping: &Mapping, payload: Payload, purpose: Purpose) -> String {
-        let Self { table, alias, schema, name, .. } = self;
-        let function = self.function();
-        let definition = Definition::new(schema, table, alias, mapping, payload);
-        let functions = functions(&definition, schema, name, purpose);
-        let create: String = functions.iter().map(|one| one.create_sql(&function)).collect();
-        let signatures: Vec<_> =
-            functions.iter().map(|one| format!("('{name}{}', '{}')", one.suffix, one.parameters())).collect();
-        let describe = format!(
-            include_str!("../../sql/bridge/describe.sql"),
-            table_literal = quoted(table),
-            schema_literal = quoted(schema),
-            name = name,
-            expressions_literal = quoted(&mapping.expressions()),
-        );
-        let grant = format!(
-            include_str!("../../sql/bridge/grant.sql"),
-            table_literal = quoted(table),
-            schema_literal = quoted(schema),
-            name = name,
-            signatures = signatures.join(", "),
-        );
-        format!("{}{create}do {};\ndo {};\n", self.prepare_outbox, quoted(&describe), quoted(&grant))
-    }
-
-    /// Returns the statements that enable binary payloads if the outbox is still unused. With `are_needed`, the
-    /// statements then raise an error if binary payloads are still disabled.
-    pub(super) fn binary_payloads_sql(&self, are_needed: bool) -> String {
-        let check = format!(
-            "begin if {are_needed} and not {}.outbox_binary_enabled() then
-                 raise exception '--payload is not jsonb, so it needs binary payloads'
-                     using hint = 'Upgrade every publisher of this outbox, then run `brewctl outbox enable-binary`.';
-             end if; end",
-            self.schema
-        );
-        let enable = format!(include_str!("../../sql/bridge/enable_binary.sql"), schema = self.schema);
-        format!("{enable}do {};\n", quoted(&check))
-    }
-
-    /// Adds a step to the bridge's first installation. The step pauses the outbox if `slot`, the replication slot of a
-    /// Debezium connector, exists.
-    pub fn pause_if_slot_exists(&mut self, slot: &str) {
-        self.prepare_outbox += &format!(
-            include_str!("../../sql/bridge/pause.sql"),
-            schema = self.schema,
-            slot_literal = quoted(slot),
-            table_literal = quoted(&self.table),
-        );
-    }
-
-    pub(super) fn activate_sql(&self, mapping: &Mapping) -> String {
-        let body = format!(
-            include_str!("../../sql/bridge/activate.sql"),
-            table = self.table,
-            table_literal = quoted(&self.table),
-            function = self.function(),
-            function_literal = quoted(&self.function()),
-            copy = self.copy_expression(mapping, i64::MAX),
-            condition = CONDITION,
-            is_current = trigger_is_current_sql(),
-        );
-        format!("{SHORT_TIMEOUTS}do {};\n", quoted(&body))
-    }
-
-    pub(super) fn copy_sql(&self, mapping: &Mapping, rows: i64) -> String {
-        format!("select {};\n", self.copy_expression(mapping, rows))
-    }
-
-    /// Returns an SQL expression that copies up to `rows` pending rows, and counts them. By default it copies nothing
-    /// while the trigger is enabled, because the trigger may have appended some of the pending rows. An appended row
-    /// stays pending if `done` failed, or if `done` was added to the mapping later.
-    fn copy_expression(&self, mapping: &Mapping, rows: i64) -> String {
-        let copy = format!("{}_copy({rows}::bigint)", self.function());
-        let table = quoted(&self.table);
-        match (&mapping.done, self.copies_all) {
-            (None, _) => "0".to_owned(),
-            (Some(_), true) => copy,
-            (Some(_), false) => format!(
-                "case when (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
-                             where (tgname = 'brew_bridge' or tgfoid = {}::regproc) and tgname <> 'brew_bridge_replica'
-                               and tgrelid in (select {table}::regclass
-                                               union select relid from pg_partition_tree({table})))
-                      then 0 else {copy} end",
-                quoted(&self.function())
-            ),
-        }
-    }
-
-    pub(super) fn remap_sql(&self) -> String {
-        format!(include_str!("../../sql/bridge/remap.sql"), function = self.function())
-    }
 }

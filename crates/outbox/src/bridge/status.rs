@@ -18,10 +18,8 @@ use super::{
 };
 use crate::{
     Error,
-    install::{
-        drift::{MIGRATE, shell_word},
-        quoted,
-    },
+    install::expected::MIGRATE,
+    quote::{quoted, shell_word},
 };
 
 const BRIDGE_AGAIN: &str =

@@ -8,6 +8,7 @@ use tokio_postgres::{Client, Statement, types::PgLsn};
 
 use super::{
     Change, Changes, Mark, Mode, check_stream, effective_mode, is_streaming, marks,
+    setup::ensure_exists,
     slot::{self, IfActive, SlotState, query_as_login},
 };
 use crate::{
@@ -157,7 +158,7 @@ impl Leader {
             slot::drop_slot(&self.client, IfActive::Fail).await?;
             setup.slot = SlotState::Missing;
         }
-        let (created, confirmed) = slot::ensure_exists(&self.client, &setup).await?;
+        let (created, confirmed) = ensure_exists(&self.client, &setup).await?;
 
         // 3. Open the stream. The previous stream can be resumed only if the slot has not advanced beyond `marked_lsn`,
         //    the LSN up to which all rows are marked.

@@ -3,7 +3,7 @@
 use database::Decider;
 use tokio_postgres::Client;
 
-use super::{CdcSetup, PUBLICATION, check_stream, slot};
+use super::{CdcSetup, PUBLICATION, check_stream, setup::create_in_advance, slot};
 use crate::{Error, admin::audit};
 
 /// How an outbox is published.
@@ -92,7 +92,7 @@ pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> 
         // from the operator's.
         let setup = check_stream(client).await?;
         CdcSetup { may_replicate: true, ..setup.clone() }.usable()?;
-        slot::create_in_advance(client, &setup).await?;
+        create_in_advance(client, &setup).await?;
     }
     let tx = database::session::begin(client).await?;
     let update = "update outbox_control set mode = $1 where mode <> $1";

@@ -155,6 +155,44 @@ pub async fn remove_stream(client: &Client) -> Result<bool, Error> {
     Ok(had_slot || row.is_some())
 }
 
+/// Creates the slot unless a usable one exists. Creation waits for all transactions that are open on the server.
+/// Returns whether the slot was created, and the LSN from which it can be read.
+pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(bool, u64), Error> {
+    match &setup.slot {
+        SlotState::Usable { confirmed, .. } => return Ok((false, *confirmed)),
+        SlotState::Lost(why) => {
+            tracing::error!(slot = setup.slot_name, why, "the replication slot is lost; recreating it");
+            slot::query_as_login(client, "select pg_drop_replication_slot($1)", &[&setup.slot_name]).await?;
+        }
+        // The caller has terminated the session that was creating the slot, which removed the unfinished slot.
+        SlotState::Missing | SlotState::Making { .. } => {}
+        SlotState::Foreign(_) => setup.usable()?,
+    }
+    // Clear `marked_lsn`, the LSN at which the stream would resume, because it belongs to the previous slot. In a
+    // copied database, the LSN even refers to another server's WAL.
+    client.batch_execute("update outbox_stream set marked_lsn = null").await?;
+    Ok((true, slot::create(client, &setup.slot_name, setup.version).await?))
+}
+
+/// Creates the slot before the switch to CDC. Creating a slot waits for open transactions, and polling can continue
+/// during that wait. If the login role lacks the replication privilege, this function does nothing, and the CDC leader
+/// creates the slot later.
+pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Result<(), Error> {
+    let is_needed = |slot: &SlotState| !matches!(slot, SlotState::Usable { .. } | SlotState::Making { .. });
+    if !setup.may_replicate || !is_needed(&setup.slot) {
+        return Ok(());
+    }
+    slot::detect_client_disconnect(client).await;
+    // Serialise the slot's creation, because two publishers may switch the mode at the same time.
+    client.execute("select pg_advisory_lock(hashtext('brew_outbox_stream'), 1)", &[]).await?;
+    let slot = slot::state(client, &setup.slot_name).await?;
+    if is_needed(&slot) {
+        ensure_exists(client, &CdcSetup { slot, ..setup.clone() }).await?;
+    }
+    client.execute("select pg_advisory_unlock(hashtext('brew_outbox_stream'), 1)", &[]).await?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,8 +14,8 @@ use futures::future::try_join_all;
 use tokio_postgres::{Client, Error as DbError, types::Type};
 
 use super::{
-    Blocked, Claim, FetchedRow, MAX_BYTES, RowKey, Settlement,
-    content::{Reader, try_read},
+    Blocked, Claim, FetchedRow, RowKey, Settlement,
+    content::{MAX_BYTES, Reader, try_read},
     update_rows,
 };
 use crate::{Session, statements::Statements};

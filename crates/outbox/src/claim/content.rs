@@ -12,6 +12,10 @@ use tokio_postgres::{Client, Error as DbError, types::ToSql};
 use super::{FetchedRow, RowKey};
 use crate::statements::{Query, Statements};
 
+/// The size limit of a batch. A single row may exceed it. A batch needs twice its size in memory, because the Kafka
+/// producer keeps its own copy.
+pub(super) const MAX_BYTES: usize = 8 << 20;
+
 /// The result of a fetch, which still lacks the content of the larger rows.
 pub(super) struct Page {
     rows: Vec<FetchedRow>,

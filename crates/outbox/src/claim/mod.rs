@@ -14,6 +14,7 @@ mod content;
 mod durable;
 mod fairness;
 mod row;
+mod settlement;
 mod watermark;
 
 use std::time::Duration;
@@ -24,16 +25,13 @@ use tokio_postgres::{Client, Error as DbError};
 
 use crate::{Error, SHARDS, Session, session::ScanState};
 use blocks::Blocks;
-use content::{Page, Reader};
+use content::{MAX_BYTES, Page, Reader};
 use durable::{Durable, flush_and_begin};
 pub(crate) use fairness::Fairness;
 pub use row::{Blocked, PendingRow};
 pub(crate) use row::{FetchedRow, RowKey, parse_headers, update_rows};
+pub use settlement::Settlement;
 pub(crate) use watermark::{Observation, Watermarks};
-
-/// The size limit of a batch. A single row may exceed it. A batch needs twice its size in memory, because the Kafka
-/// producer keeps its own copy.
-const MAX_BYTES: usize = 8 << 20;
 
 /// Locked shards and their fetched rows. If a claim is dropped, no row is marked as published. The shards then stay
 /// locked until the session is next used or dropped.
@@ -80,23 +78,6 @@ impl PendingQuery {
         let Self { limit, shard_bits, max_bytes } = self;
         reader.query(&reader.statements.fetch_pending, &[&limit, &shard_bits, &watermark], max_bytes).await
     }
-}
-
-/// The outcome for a claim's rows, by their positions in [`Claim::rows`]. Rows that are not listed stay pending.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Settlement<'a> {
-    /// Rows that the broker has acknowledged.
-    pub acknowledged: &'a [usize],
-    /// Rows to retry, each with the reason and the delay. Later rows of their aggregates wait until the retry succeeds.
-    pub waiting: &'a [(usize, String, Duration)],
-    /// Rows to park, each with the reason. A parked row is not retried, and waits for an operator's decision.
-    pub parked: &'a [(usize, String)],
-    /// Whether later rows may overtake a parked row of their aggregate.
-    pub pass_parked: bool,
-    /// For exactly-once delivery: a lane (a group of shards), and the Kafka offset that follows the lane's newest
-    /// progress record. A progress record lists the rows sent in one Kafka transaction. If this is set,
-    /// [`Claim::record_progress`] stores the offset before the commit. The relay leaves this `None`.
-    pub progress: Option<(i16, i64)>,
 }
 
 impl Session {

@@ -3,6 +3,7 @@
 //! Each connection from [`connect_as`] or [`connect_for_command`] has a [`watchdog`], so its queries need no timeout
 //! against a lost server. Clippy keeps Brew's own code from using the functions that open a connection without one.
 
+pub(crate) mod options;
 mod traffic;
 mod transport;
 mod watchdog;
@@ -18,7 +19,8 @@ use postgres_native_tls::TlsStream;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Socket, config::TargetSessionAttrs};
 
-use crate::{Error, SessionOptions, Wake, tls};
+use crate::{Error, Wake, tls};
+use options::SessionOptions;
 use transport::Transport;
 use watchdog::Watchdog;
 

@@ -12,7 +12,7 @@ use super::{
     Table,
     coverage::{Catalog, Leaf},
 };
-use crate::{Error, install::drift::table_names};
+use crate::{Error, install::expected::table_names};
 
 /// Postgres 14 cannot publish a whole schema, and lacks this catalog.
 const SCHEMA_ENTRIES: &str = "

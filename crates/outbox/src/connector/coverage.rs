@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::not_ready;
-use crate::{Error, install::drift::shell_word};
+use crate::{Error, quote::shell_word};
 
 /// The result of `catalog.sql`.
 #[derive(Deserialize)]

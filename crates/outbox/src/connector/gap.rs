@@ -8,8 +8,7 @@ use super::{
     coverage::Ignorable,
     leader::{LOCK, wal_end},
     not_ready,
-    state::{FOREIGN_SLOT_FIX, State},
-    takeover::progress_from,
+    state::{FOREIGN_SLOT_FIX, State, progress_from},
     unreadable::first_readable,
 };
 use crate::{

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
-use pgwire_replication::{Lsn, ReplicationConfig};
+use pgwire_replication::{Lsn, PgWireError, ReplicationConfig};
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_postgres::{
@@ -14,7 +14,7 @@ use tokio_postgres::{
 
 use super::{
     Definition, Inserted, Progress, Reader, SourceRow, SpillRow, UNKNOWN_KEY, Unsent, not_ready,
-    rows::CapturedRow, state::State, transcode::Transcoder, unreadable::is_undecodable,
+    rows::CapturedRow, state::State, transcode::Transcoder,
 };
 use crate::{
     Error, SessionOptions, SlotState,
@@ -373,4 +373,9 @@ pub(super) async fn open_stream(
     let slot = format!("\"{}\"", definition.slot);
     let publication = format!("\"{}\"", definition.publication.replace('"', "\"\""));
     Reader::open(options, &slot, &publication, encoding, configure).await
+}
+
+/// Whether the stream has failed because its publication did not exist.
+pub(super) fn is_undecodable(error: &Error) -> bool {
+    matches!(error, Error::Stream(PgWireError::Server(reason)) if reason.contains("SQLSTATE 42704"))
 }

@@ -23,12 +23,11 @@ mod unreadable;
 pub use capture::{Definition, captured_tables, row_filters, unpublished_tables};
 pub use gap::{Acceptance, Skip, accept_gap};
 pub use leader::{Checkpoint, Leader, Visibility};
-pub use predecessor::awaits_connector;
 pub use rows::{Column, EventPosition, Inserted, Reader, SourceRow, Table};
 pub use spill::{NO_STORED_ROWS, SPILLED_HEADER, SpillRow, UNKNOWN_KEY, Unsent, check_spill_grant, is_spill};
 pub use state::Progress;
 pub use status::{Status, status};
-pub use takeover::{check_no_other_writer, check_source, check_state_is_kept, take_over};
+pub use takeover::{awaits_connector, check_no_other_writer, check_source, check_state_is_kept, take_over};
 
 pub use crate::wal::WalBatch;
 

@@ -2,7 +2,7 @@
 
 use tokio_postgres::{Client, types::PgLsn};
 
-use super::{Definition, check_source, is_spill, not_ready};
+use super::{Definition, not_ready};
 use crate::{CdcSetup, Error, SlotState, cdc::slot};
 
 /// A connector's slot that Brew cannot read.
@@ -22,15 +22,6 @@ pub(super) async fn predecessor(
         confirmed: row.try_get::<_, PgLsn>("confirmed")?.into(),
         is_active: row.try_get("active")?,
     }))
-}
-
-/// Whether the connector is still reading its slot, and nothing else is known to prevent the takeover.
-pub async fn awaits_connector(client: &Client, definition: &Definition) -> Result<bool, Error> {
-    let slot = definition.predecessor.as_ref().unwrap_or(&definition.slot);
-    let is_read = "select from pg_replication_slots where slot_name = $1 and active";
-    Ok(client.query_opt(is_read, &[slot]).await?.is_some()
-        && !is_spill(client).await?
-        && check_source(client, definition).await.is_ok())
 }
 
 /// Creates Brew's own slot. Fails until the connector has sent every event before that slot's start, and has stopped.

@@ -10,7 +10,6 @@ use super::{
     Definition, EventPosition,
     coverage::{Catalog, Cause, Checked, Coverage, Ignorable},
     not_ready,
-    takeover::progress_from,
 };
 use crate::{Error, SlotState};
 
@@ -34,6 +33,10 @@ pub struct Progress {
     /// Every event that was committed before this time is handled.
     #[serde(with = "time::serde::rfc3339")]
     pub complete_at: OffsetDateTime,
+}
+
+pub(super) fn progress_from(lsn: u64) -> Progress {
+    Progress { lsn, last_event: EventPosition::default(), complete_at: OffsetDateTime::now_utc() }
 }
 
 #[derive(Serialize, Deserialize)]

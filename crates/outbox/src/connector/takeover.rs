@@ -1,15 +1,14 @@
 //! The handover from Debezium.
 
 use database::Migration;
-use time::OffsetDateTime;
 use tokio_postgres::Client;
 
 use super::{
-    Definition, EventPosition, Progress,
+    Definition,
     coverage::Ignorable,
-    not_ready,
+    is_spill, not_ready,
     predecessor::{predecessor, succeed_predecessor},
-    state::{Capture, FOREIGN_SLOT_FIX, State},
+    state::{Capture, FOREIGN_SLOT_FIX, State, progress_from},
 };
 use crate::{CdcSetup, Error, SlotState, bridge::bridges, cdc::slot, install, missing_migrations};
 
@@ -36,6 +35,15 @@ pub async fn check_source(client: &Client, definition: &Definition) -> Result<()
          pg_create_logical_replication_slot('{name}', 'pgoutput')"
     );
     Err(not_ready(format!("the slot {name} {problem}, so its unsent events cannot be recovered"), fix))
+}
+
+/// Whether the connector is still reading its slot, and nothing else is known to prevent the takeover.
+pub async fn awaits_connector(client: &Client, definition: &Definition) -> Result<bool, Error> {
+    let slot = definition.predecessor.as_ref().unwrap_or(&definition.slot);
+    let is_read = "select from pg_replication_slots where slot_name = $1 and active";
+    Ok(client.query_opt(is_read, &[slot]).await?.is_some()
+        && !is_spill(client).await?
+        && check_source(client, definition).await.is_ok())
 }
 
 /// A second spill would leave the unsent events of the first behind.
@@ -147,8 +155,4 @@ pub async fn check_no_other_writer(client: &Client) -> Result<(), Error> {
 
 fn in_use(what: String) -> Error {
     not_ready(what, "give each connector its own ?schema= in the database URL")
-}
-
-pub(super) fn progress_from(lsn: u64) -> Progress {
-    Progress { lsn, last_event: EventPosition::default(), complete_at: OffsetDateTime::now_utc() }
 }

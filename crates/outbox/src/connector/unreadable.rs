@@ -5,11 +5,13 @@
 
 use std::{convert::Infallible, ops::Range, time::Duration};
 
-use pgwire_replication::PgWireError;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 
-use super::{Definition, Reader, leader::open_stream};
+use super::{
+    Definition, Reader,
+    leader::{is_undecodable, open_stream},
+};
 use crate::{Error, SessionOptions, SlotState, cdc::slot, wal::Encoding};
 
 /// The first step of the search. The steps double, so that it seldom passes a readable part between two bad ones.
@@ -17,11 +19,6 @@ const FIRST_STEP_BYTES: u64 = 1024;
 const MAX_SILENCE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Whether the stream has failed because its publication did not exist.
-pub(super) fn is_undecodable(error: &Error) -> bool {
-    matches!(error, Error::Stream(PgWireError::Server(reason)) if reason.contains("SQLSTATE 42704"))
-}
 
 /// Returns the LSN just after the commit of the last transaction in the unreadable part at the start of `unread`.
 pub(super) async fn first_readable(

@@ -12,7 +12,7 @@
 use database::session::transaction_sql;
 use tokio_postgres::Client;
 
-use super::{drift::OUTBOX, retry_on_locks};
+use super::{expected::OUTBOX, retry_on_locks};
 use crate::{Decider, Error, admin::audit::audited_update, has_foreign_table, install_sql, migrations};
 
 const BATCH_ROWS: i64 = 20_000;

@@ -7,7 +7,8 @@
 //! script keeps using that table.
 
 pub mod adopt;
-pub(crate) mod drift;
+pub(crate) mod expected;
+pub(crate) mod history;
 pub(crate) mod migrations;
 pub(crate) mod privileges;
 pub(crate) mod repair;
@@ -21,7 +22,8 @@ use database::{
 use tokio::time::Instant;
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
-use crate::{Error, admin::holders::lock_holders};
+use crate::{Error, admin::holders::lock_holders, quote::quoted};
+pub use history::missing_migrations;
 use repair::{IS_FOREIGN_TABLE, repair_sql, require_repaired_sql};
 
 const RESTORE_SETTINGS: &str = "perform set_config('search_path', callers_path, true),
@@ -73,7 +75,7 @@ fn script(migrations: &[Migration], schema: &str) -> String {
     let is_foreign_table = if has_outbox { IS_FOREIGN_TABLE } else { "false" };
     let prelude = include_str!("../../sql/install_prelude.sql")
         .replace(":is_foreign_table", is_foreign_table)
-        .replace(":compare", &quoted(&drift::compare_sql()));
+        .replace(":compare", &quoted(&expected::compare_sql()));
     let alters_both = migrations.iter().any(|migration| migration.name == "outbox_0031_time_ordered_ids");
     let locks = if alters_both { include_str!("../../sql/lock_for_upgrade.sql") } else { "" };
     // The repair runs before the migrations, which need the objects of earlier ones. It runs again after them, because
@@ -113,35 +115,6 @@ pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&
     retry_on_locks(client, || client.batch_execute(&sql)).await
 }
 
-/// Returns the names of the `migrations` that have not been applied.
-///
-/// # Errors
-/// Returns an error if a query fails.
-pub async fn missing_migrations(
-    client: &Client,
-    migrations: &[Migration],
-) -> Result<Vec<&'static str>, Error> {
-    let applied = applied_migrations(client).await?;
-    Ok(migrations
-        .iter()
-        .map(|migration| migration.name)
-        .filter(|name| !applied.iter().any(|done| done == name))
-        .collect())
-}
-
-/// Reads the migration history, as far as this role may.
-pub(crate) async fn applied_migrations(client: &Client) -> Result<Vec<String>, Error> {
-    let readable = "
-        select name from unnest('{outbox_migrations, seaql_migrations}'::text[]) name
-         where has_table_privilege(to_regclass(name), 'select')";
-    let mut applied = Vec::new();
-    for table in client.query_typed(readable, &[]).await? {
-        let versions = format!("select array(select version::text from {})", table.try_get::<_, &str>(0)?);
-        applied.extend(client.query_typed_one(&versions, &[]).await?.try_get::<_, Vec<String>>(0)?);
-    }
-    Ok(applied)
-}
-
 /// Describes each application table that one of Brew's tables shadows. This happens if the two tables have the same
 /// name, and Brew's `schema` comes first in some role's `search_path`. If that role uses the unqualified name, it gets
 /// Brew's table. The schema need not exist yet.
@@ -171,13 +144,4 @@ where
             result => return Ok(result?),
         }
     }
-}
-
-/// Quotes `text` as a dollar-quoted SQL literal, with a tag that `text` does not contain.
-pub(crate) fn quoted(text: &str) -> String {
-    let mut tag = "$brew".to_owned();
-    while text.contains(&tag) {
-        tag.push('_');
-    }
-    format!("{tag}${text}{tag}$")
 }

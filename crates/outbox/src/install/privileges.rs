@@ -2,8 +2,8 @@
 
 use tokio_postgres::Client;
 
-use super::{drift::OUTBOX, quoted, schema_sql};
-use crate::Error;
+use super::{expected::OUTBOX, schema_sql};
+use crate::{Error, quote::quoted};
 
 /// Returns the query for the missing grants of `role`, which is an SQL expression.
 fn missing_grants_sql(role: &str) -> String {

@@ -8,11 +8,10 @@ use database::Migration;
 use tokio_postgres::{Client, error::SqlState};
 
 use super::{
-    drift::{INBOX, OUTBOX, SEQUENCE_IS_BEHIND},
+    expected::{INBOX, OUTBOX, SEQUENCE_IS_BEHIND},
     migrations::TIMER_GRANTS,
-    quoted,
 };
-use crate::{Error, LANES, SHARDS, migrations};
+use crate::{Error, LANES, SHARDS, migrations, quote::quoted};
 
 pub(super) const IS_FOREIGN_TABLE: &str = include_str!("../../sql/is_foreign_table.sql");
 const FIXED_ROWS: [(&str, i16); 5] = [

@@ -8,9 +8,8 @@ use time::OffsetDateTime;
 use tokio_postgres::{Client, types::Type};
 
 use super::{
-    DEFAULT_PARTITION, clock, cutoff, daily_partitions,
+    days::{DEFAULT_PARTITION, clock, cutoff, daily_partitions, partition_name},
     history::{Cause, History, Obstacle},
-    partition_name,
 };
 use crate::{
     Error,

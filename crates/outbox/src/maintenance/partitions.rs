@@ -6,10 +6,9 @@ use time::{Date, Duration, OffsetDateTime};
 use tokio_postgres::{Client, Error as DbError, Transaction};
 
 use super::{
-    DEFAULT_PARTITION, UNSETTLED, begin_with_timeouts, clock, contention, daily_partitions,
+    days::{DEFAULT_PARTITION, UNSETTLED, clock, daily_partitions, partition_name},
     history::{Cause, CostlyFailure},
-    partition_name,
-    run::Run,
+    run::{Run, begin_with_timeouts, contention},
 };
 use crate::Error;
 

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use tokio_postgres::{Client, Error as DbError, Transaction};
 
 use super::{
-    MaintenanceOptions, UNSETTLED, clock, cutoff, daily_partitions,
+    MaintenanceOptions,
+    days::{UNSETTLED, clock, cutoff, daily_partitions, partition_name},
     history::{Cause, Obstacle},
-    partition_name,
     run::Run,
 };
 use crate::{Error, connection::configure_session};

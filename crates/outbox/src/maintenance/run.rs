@@ -10,12 +10,25 @@ use tokio_postgres::{
 };
 
 use super::{
-    LockPolicy, MaintenanceOptions, MaintenanceReport, begin_with_timeouts, clock, contention,
-    daily_partitions,
+    LockPolicy, MaintenanceOptions,
+    days::{clock, daily_partitions, partition_name},
     history::{Cause, CostlyFailure, History, Obstacle, Waits},
-    overdue, partition_name,
+    overdue,
 };
 use crate::{Error, admin::holders::lock_holders};
+
+/// The result of one run of partition maintenance.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MaintenanceReport {
+    /// The partitions that were attached.
+    pub made: Vec<String>,
+    /// The number of rows moved out of the default partition.
+    pub moved: u64,
+    /// The partitions that were dropped, each with its row count.
+    pub pruned: Vec<(String, i64)>,
+    /// The tables whose maintenance was postponed to the next run, each with the reason.
+    pub left: Vec<(String, String)>,
+}
 
 pub(super) struct Run {
     pub(super) options: MaintenanceOptions,
@@ -200,5 +213,31 @@ impl Run {
         }
         self.postpone(table, Cause::Error, reason.to_owned());
         Ok(None)
+    }
+}
+
+/// Begins a transaction that times out instead of blocking other sessions indefinitely.
+pub(super) async fn begin_with_timeouts(
+    client: &mut Client,
+    lock_timeout: Duration,
+    statement_timeout: Duration,
+) -> Result<Transaction<'_>, DbError> {
+    let tx = database::session::begin(client).await?;
+    tx.batch_execute(&format!(
+        "set local lock_timeout = {}; set local statement_timeout = {}",
+        lock_timeout.as_millis(),
+        statement_timeout.as_millis()
+    ))
+    .await?;
+    Ok(tx)
+}
+
+/// Returns a short name for `error` if contention with other sessions caused it.
+pub(super) fn contention(error: &DbError) -> Option<&'static str> {
+    match *error.code()? {
+        SqlState::LOCK_NOT_AVAILABLE => Some("lock timeout"),
+        SqlState::QUERY_CANCELED => Some("statement timeout"),
+        SqlState::T_R_DEADLOCK_DETECTED => Some("deadlock"),
+        _ => None,
     }
 }
