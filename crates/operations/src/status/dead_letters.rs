@@ -8,7 +8,7 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use messaging::{Group, KafkaOptions, Offsets};
-use operations::{
+use crate::{
     Pool,
     actions::MAX_TARGETS,
     dead_letters::{ExpiredLetters, Queue, Subscription},

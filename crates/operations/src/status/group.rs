@@ -6,7 +6,7 @@ use std::{
 };
 
 use messaging::{Group, KafkaOptions};
-use operations::{
+use crate::{
     Database,
     dead_letters::Subscription,
     internal::{ConsumerStatus, PresumedStart, watches::Watch},

@@ -9,7 +9,7 @@ use messaging::{
     Error, KafkaOptions, Offsets,
     internal::{PEEK_PROBLEM, peek},
 };
-use operations::internal::{PresumedStart, expired_unread};
+use crate::internal::{PresumedStart, expired_unread};
 
 use super::group::{Doubt, Followed};
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use operations::{Database, Pool};
+use crate::{Database, Pool};
 use outbox::{
     bridge,
     internal::{Level, Part, Retained, connector, drift, drift_interval, recent_overdue, retained, timers},

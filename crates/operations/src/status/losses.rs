@@ -10,7 +10,7 @@ use std::{
 };
 
 use messaging::{Group, KafkaOptions, Offsets};
-use operations::{
+use crate::{
     Database,
     dead_letters::Subscription,
     internal::{Comparison, INCARNATION, Matching, Session, after_oldest_id, compare_inbox},

@@ -9,7 +9,7 @@ use std::{
 
 use futures::future::join_all;
 use messaging::{KafkaOptions, admin};
-use operations::{
+use crate::{
     Database, Databases, Pool,
     dead_letters::{Discovery, ExpiredLetters, Subscription, consumed_topics, discover, topics},
     internal::{Advisor, PresumedStart, Session, consumer_statuses, watches_in},

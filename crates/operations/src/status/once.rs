@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use messaging::KafkaOptions;
-use operations::{Databases, internal::Advisor};
+use crate::{Databases, internal::Advisor};
 use serde::Serialize;
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! Reports a stalled pipeline, stuck orders, failing provider calls and restored databases.
 
-use operations::{Database, Databases, Pool, internal::Advisor};
+use crate::{Database, Databases, Pool, internal::Advisor};
 use outbox::internal::shell_word;
 use tokio_postgres::{Row, types::Type};
 

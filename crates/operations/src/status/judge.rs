@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use operations::{
+use crate::{
     Database, Databases,
     internal::{Advisor, unknown_url_word},
 };
