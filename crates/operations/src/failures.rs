@@ -27,7 +27,6 @@ use crate::{
 };
 
 const LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
-const PREVIEW_CHARS: usize = 200;
 const REASON_CHARS: usize = 1000;
 
 /// An event that could not be published or applied.
@@ -311,21 +310,12 @@ fn preview(start: &[u8], bytes: usize) -> String {
     }
 }
 
-/// A dead letter's key, for display.
-pub(crate) fn key(letter: &DeadLetter) -> String {
-    shortened(&String::from_utf8_lossy(&letter.received.key))
-}
-
 /// Removes the line number in Postgres's own source code, which sqlx appends to a database error.
 fn without_source_line(reason: &str) -> &str {
     match reason.rsplit_once(" at line ") {
         Some((message, line)) if message.contains("from database") && line.parse::<u32>().is_ok() => message,
         _ => reason,
     }
-}
-
-fn shortened(text: &str) -> String {
-    text.chars().take(PREVIEW_CHARS).collect()
 }
 
 #[cfg(test)]

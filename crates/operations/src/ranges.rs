@@ -1,11 +1,14 @@
-//! Builds the ranges of offsets that a [`RangeReader`](messaging::RangeReader) reads.
+//! Builds the ranges of offsets that a [`RangeReader`] reads.
 
 use std::ops::Range;
 
 use events::Place;
-use messaging::{KafkaOptions, Offsets, admin};
+use messaging::{KafkaOptions, Offsets, RangeReader, admin};
 
-use crate::dead_letters::TIMEOUT;
+use crate::Result;
+
+/// The timeout for reading a whole dead letter topic.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The records that Kafka has of `topic`.
 pub(crate) async fn retained(kafka: &KafkaOptions, topic: &str) -> Result<Range<Offsets>, messaging::Error> {
@@ -21,4 +24,9 @@ pub fn covering<'a>(places: impl DoubleEndedIterator<Item = &'a Place> + Clone) 
     let starts = places.clone().rev().map(|place| (place.topic.as_str(), place.partition, place.offset));
     let ends = places.map(|place| (place.topic.as_str(), place.partition, place.offset + 1));
     starts.collect()..ends.collect()
+}
+
+pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<RangeReader> {
+    let retained = retained(kafka, topic).await?;
+    Ok(RangeReader::new(kafka, topic, &retained.start, &retained.end))
 }

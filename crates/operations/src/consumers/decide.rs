@@ -38,8 +38,6 @@ const STORE_IDS: &str = "
 const REQUESTED_TOPICS: &str = "
     select distinct topic from inbox_waiting where (consumer, priority) = ($1, 0) and next_attempt_at is not null";
 
-const HELD_TOPICS: &str = "select distinct topic from dead_letter_waits where consumer = $1";
-
 /// Selects waiting events. With neither ids nor keys, it selects every failed event.
 #[derive(Clone, Copy, Default)]
 pub struct WaitingSelection<'a> {
@@ -210,32 +208,3 @@ async fn record(session: Session<'_>, rows: &[i64], action: &str, decider: Decid
     Ok(())
 }
 
-/// Retries or skips the dead letters of a 1.2.0 receiver that hold `keys`, or any key, and imports their successors.
-pub async fn decide_held_keys(
-    database: &Database,
-    kafka: &KafkaOptions,
-    consumer: &str,
-    keys: Option<&[String]>,
-    action: Action,
-    decider: Decider<'_>,
-    dry_run: bool,
-) -> Result<Vec<Outcome>> {
-    let client = database.open().await?;
-    let has_key =
-        |entry: &Entry| keys.is_none_or(|keys| keys.iter().any(|key| entry.has_key(key.as_bytes())));
-
-    let mut outcomes = Vec::new();
-    for row in Session::new(&client, consumer).query(HELD_TOPICS, &[]).await? {
-        let subscription = Subscription {
-            database: database.clone(),
-            topic: row.try_get("topic")?,
-            consumer: consumer.to_owned(),
-        };
-        let mut queue = match Queue::open(&subscription, kafka).await {
-            Err(Error::Kafka(messaging::Error::NoTopic(_))) => continue,
-            queue => queue?,
-        };
-        outcomes.extend(queue.decide_held(&has_key, action, decider, dry_run).await?);
-    }
-    Ok(outcomes)
-}

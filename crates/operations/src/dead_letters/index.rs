@@ -19,6 +19,9 @@ use crate::{
     Result, error::Context, ranges, spool::hash, timestamp, verify::inbox::NumberedIds, watch::SKIPPED_REASON,
 };
 
+/// The maximum number of dead letters to pass to one [`Queue::redrive`]. If the process crashes during that call, the
+/// next redrive may send all of them again.
+pub const REDRIVE_BATCH: usize = 500;
 const BATCH_BYTES: usize = 8 << 20;
 
 /// Returns the positions in the arrays, counted from 0, of the dead letters that were redriven or discarded.
@@ -162,11 +165,6 @@ pub(crate) fn batches_by<T>(mut entries: &[T], size: fn(&T) -> usize) -> impl It
         let count = fitting.count().max(1);
         entries.split_off(..count)
     })
-}
-
-pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<RangeReader> {
-    let retained = ranges::retained(kafka, topic).await?;
-    Ok(RangeReader::new(kafka, topic, &retained.start, &retained.end))
 }
 
 /// The result of [`read`].

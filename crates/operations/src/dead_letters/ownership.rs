@@ -63,3 +63,11 @@ async fn has_inbox_elsewhere(
         .missing
         .is_empty())
 }
+
+/// Returns the consumer to which the dead letter topic `topic` belongs, if one of its first records proves that. The
+/// name alone is ambiguous, because the names of topics and of consumers can contain dots.
+pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> {
+    let records = index::whole_topic(kafka, topic).await?.next_batch().await?.unwrap_or_default();
+    let mut letters = records.into_iter().filter_map(DeadLetter::read);
+    Ok(letters.find(DeadLetter::names_its_topic).map(|letter| letter.consumer))
+}

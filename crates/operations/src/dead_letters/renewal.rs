@@ -49,3 +49,45 @@ impl Renewer {
         Ok(retention / CHECKS_PER_RETENTION)
     }
 }
+
+/// Writes the dead letters before the offsets `due` again, and marks every record that may expire.
+async fn renew_due(queue: &mut Queue, subscription: &Subscription, due: &Offsets) -> Result<()> {
+    let topic = queue.topic.clone();
+    let parked = expiry::parked(&queue.client, subscription).await?;
+    let entries = queue.select(|entry| entry.offset < due.get(&topic, entry.partition));
+    let mut to_copy = entries.clone();
+    to_copy.retain(|entry| !parked.contains(&(entry.partition, entry.offset)));
+
+    // A role that may not store marks must still write the copies, and the other way round.
+    let marking = queue.mark_resolved().await;
+    let mut safe = parked;
+    for batch in Vec::from_iter(batches(&to_copy)) {
+        let letters = queue.load(batch).await?;
+        let mut copies = Vec::new();
+        for letter in &letters {
+            if let Some(loaded) = queue.loaded.get(&letter.received.place()) {
+                copies.push((letter, &loaded.omissions));
+                safe.insert((letter.received.partition, letter.received.offset));
+            }
+        }
+        let outcome = renew(&queue.kafka, &copies, TIMEOUT).await?;
+        if outcome.acks.iter().any(Option::is_none) {
+            let why = outcome.why().unwrap_or_default();
+            return Err(Error::Unfinished(format!(
+                "{why}; check that the Kafka login has Write on that topic"
+            )));
+        }
+    }
+
+    marking?;
+    let mut marked = Vec::new();
+    for entry in &entries {
+        if safe.contains(&(entry.partition, entry.offset)) {
+            marked.push((entry.partition, entry.offset..entry.offset + 1));
+        }
+    }
+    if marked.is_empty() {
+        return Ok(());
+    }
+    expiry::mark(&queue.client, &topic, &marked, &Positions::new(), MARKER).await
+}

@@ -9,10 +9,20 @@ use uuid::Uuid;
 use super::{DEPTH, Filter, Row, Scan, payload_kind};
 use crate::{Database, Pool, Result, connection::begin_search, consumers::results::EventIds, timestamp};
 
+/// The maximum number of rows that one page reads from each outbox.
+pub const DEPTH: i64 = 100_000;
 /// `created_at` is the transaction's start time, so a higher id can have an earlier time. The scan for `until`
 /// therefore starts at the first id that was created this much later.
 const TIME_SLACK: Duration = Duration::from_secs(60);
 const WHOLE_TABLE: &str = "outbox";
+
+/// What one page has read from one outbox.
+struct Scan {
+    /// The matching rows, with the highest id first.
+    rows: VecDeque<Row>,
+    /// The id at which to continue after all of `rows`, or 0 at the end.
+    next_id: i64,
+}
 
 /// Reads the matching rows whose id is at most `highest_id`. Also returns a description of the ids that were read.
 pub(super) async fn scan(

@@ -29,77 +29,10 @@ use crate::{
     watch::{cursors, start::PresumedStart, watches_in},
 };
 
-/// A plain retry would repeat the effects of a handler that lacks `inbox_accept`.
-pub const NO_PROOF_ADVICE: &str = "the handler must commit inbox_accept with this consumer's name and ce-id; a \
-    retry can repeat its effects, so first read \"Events without proof\" in the runbook";
-const MAX_LISTED_FAILURES: usize = 10;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const STORED_OFFSETS: &str = "
     select topic, partition, max(next_offset) as next_offset from inbox_offsets
      where consumer = $1 group by topic, partition";
-
-/// A reason why an event is not applied yet.
-pub struct Obstacle {
-    /// Names the event or the component, and the cause.
-    pub text: String,
-    /// Whether waiting cannot help.
-    pub needs_operator: bool,
-}
-
-impl Obstacle {
-    fn passing(text: String) -> Self {
-        Self { text, needs_operator: false }
-    }
-
-    fn lasting(text: String) -> Self {
-        Self { text, needs_operator: true }
-    }
-
-    fn of_gap(Consumer { name, options, .. }: &Consumer<'_>, gap: &str) -> Self {
-        Self::lasting(format!("{name}: gap in {gap}; see `brewctl inbox status{options}`"))
-    }
-
-    /// `command` lists the failures, and `options` select their database.
-    fn of_failure(owner: &str, failure: &Failure, command: &str, options: &str) -> Self {
-        let Failure { state, topic, aggregate_id, attempts, reason, target, .. } = failure;
-        let advice = match failure.cause {
-            Cause::MissingTopic | Cause::InvalidTopic => {
-                let id = &target.id;
-                format!("create the topic, or run `brewctl outbox redrive {id} --to-topic TOPIC{options}`")
-            }
-            Cause::NoProof => NO_PROOF_ADVICE.to_owned(),
-            _ => format!("see `brewctl {command}{options}`"),
-        };
-        Self {
-            text: format!(
-                "{owner}: an event of {aggregate_id} on {topic} is {state} after {attempts} attempt(s): {reason}; \
-                 {advice}"
-            ),
-            needs_operator: *state != "retrying",
-        }
-    }
-}
-
-struct Consumer<'a> {
-    database: &'a Database,
-    name: String,
-    /// The options with which an advised command selects this consumer and its database.
-    options: String,
-    /// `None` for a consumer that keeps its offsets only in Kafka.
-    status: Option<ConsumerStatus>,
-    watch: Option<Watch>,
-    topics: Vec<String>,
-}
-
-impl Consumer<'_> {
-    fn group(&self) -> &str {
-        self.watch.as_ref().map_or(&self.name, |watch| &watch.registration.group)
-    }
-
-    fn is_receiver(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.is_registered)
-    }
-}
 
 /// A period in which the consumers had nothing to apply.
 struct Idle {

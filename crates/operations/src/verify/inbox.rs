@@ -37,9 +37,6 @@ const WAITING: &str = "
                   where exists (select from inbox_waiting w
                                  where w.event_id = id.event_id and (w.consumer = $1) is true offset 0))";
 
-/// The headers in which producers usually put an event's id.
-pub(crate) const ID_HEADERS: &[&str] = &[header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID];
-
 /// Which ids a consumer stores.
 pub struct Matching {
     /// An event is applied if the inbox has the id from one of these headers.
@@ -250,13 +247,6 @@ pub async fn after_oldest_id(session: Session<'_>, group: &Group, topics: &[Stri
     let Some(oldest) = oldest_id_time(session).await? else { return Ok(group.ends(topics).await?) };
     let unix_ms = oldest.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
     Ok(group.at_time(topics, unix_ms).await?)
-}
-
-/// Returns an envelope for each of `id_headers` that the record has.
-pub(crate) fn envelopes(record: &Received, id_headers: &[&'static str]) -> impl Iterator<Item = Envelope> {
-    id_headers
-        .iter()
-        .filter_map(|name| inbox::envelope_by_event_id(name, |name| record.header(name), None).ok())
 }
 
 /// Event ids to look up, each with the number of its record in a batch.

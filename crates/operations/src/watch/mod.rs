@@ -21,9 +21,6 @@ use messaging::{
 
 use crate::{Database, Error, Pool, Result, connection::begin_search, error::Context};
 
-/// How the reason of a checker's dead letter starts.
-pub(crate) const SKIPPED_REASON: &str = "the consumer group passed this record, but the inbox lacks its id";
-
 type Logs = BTreeMap<TopicPartition, PartitionLog>;
 
 /// Returns the watches of `database`.

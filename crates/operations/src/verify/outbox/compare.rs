@@ -17,9 +17,6 @@ use crate::{
     spool::{Spool, hash},
 };
 
-/// A report lists at most this many missing rows, and at most this many out-of-order rows.
-pub(super) const MAX_EXAMPLES: usize = 10_000;
-
 /// The outbox rows and Kafka records of some of the events. A bucket is small enough to fit into memory.
 #[derive(Default)]
 struct Bucket {

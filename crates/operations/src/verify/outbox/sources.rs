@@ -41,6 +41,18 @@ const TOPICS: &str = "
 /// second gives the latest possible time.
 const INSTALLED_AT: &str = "select to_timestamp(min(applied_at) + 0.5) from outbox_migrations";
 
+/// Selects the outbox rows to check. A row must satisfy every condition that is set.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Window {
+    /// Selects only rows for this topic.
+    pub topic: Option<String>,
+    /// Selects only rows that were marked at or after this time.
+    pub since: Option<SystemTime>,
+    /// Selects only rows that were marked before this time.
+    pub until: Option<SystemTime>,
+}
+
 /// The event id and the outbox id, which together link a row to its Kafka records. Neither id is enough alone: a writer
 /// can reuse an event id, and two outboxes can have rows with the same outbox id.
 pub(super) type Event = (Uuid, i64);

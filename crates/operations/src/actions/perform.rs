@@ -1,16 +1,12 @@
-//! Redrives, discards or republishes a selection of outbox rows, waiting events and dead letters.
-//!
-//! A dry run returns the same [`Outcome`]s as the real action, so it serves as the confirmation. Each change is
-//! recorded in the audit trail of the database that it affects.
+//! Checks the targets of an action, and applies it to each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use events::EventId;
 use messaging::{DeadLetter, KafkaOptions};
 use outbox::{Decider, Selection, internal::superseded_topics};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
+use super::target::{Action, Kind, Outcome, Target, outcome};
 use crate::{
     Database, Databases, Error, Result, compaction,
     consumers::decide::{self, WaitingSelection, decide_waiting},
@@ -22,64 +18,6 @@ use crate::{
 pub const MAX_TARGETS: usize = REDRIVE_BATCH;
 
 const NOT_FAILED: &str = "The row is neither parked nor retrying.";
-
-/// What to do with the targets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum Action {
-    /// Retry a parked or retrying row, or send a dead letter back to its topic.
-    Redrive,
-    /// Give up on a parked or retrying row, or on a dead letter.
-    Discard,
-    /// Send a published row again.
-    Republish,
-}
-
-/// Where a target is stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum Kind {
-    /// In an outbox.
-    Row,
-    /// In a dead letter topic.
-    DeadLetter,
-    /// In a receiver's database. The source is that database's name, and the id is the waiting event's.
-    WaitingEvent,
-}
-
-/// One outbox row or dead letter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct Target {
-    /// Whether this is a row or a dead letter.
-    pub kind: Kind,
-    /// The name of the outbox or of the dead letter topic.
-    pub source: String,
-    /// The outbox id, or the dead letter's position as `partition:offset`.
-    pub id: String,
-}
-
-impl Target {
-    /// Creates a target. [`perform`] checks its values.
-    pub fn new(kind: Kind, source: &str, id: impl ToString) -> Self {
-        Self { kind, source: source.to_owned(), id: id.to_string() }
-    }
-}
-
-/// What an action does to one target.
-#[derive(Serialize, ToSchema)]
-#[non_exhaustive]
-pub struct Outcome {
-    /// The target.
-    pub target: Target,
-    /// False if the action does not apply to the target. After a dry run, true means that the target would change.
-    pub changed: bool,
-    /// The consequence for the event, or the reason why it is left alone.
-    pub effect: String,
-}
 
 enum Source {
     Outbox(Database, BTreeSet<i64>),
@@ -249,11 +187,6 @@ async fn refuse_reused_ids(database: &Database, ids: &BTreeSet<i64>, action: Act
         Some(row) => Err(Error::Invalid(outbox::Error::AmbiguousId(row.try_get("id")?).to_string())),
         None => Ok(()),
     }
-}
-
-/// Builds a target's outcome. `effect` is `Ok` with the consequence, or `Err` with the reason why nothing changes.
-pub(crate) fn outcome(target: Target, effect: Result<String, &str>) -> Outcome {
-    Outcome { target, changed: effect.is_ok(), effect: effect.unwrap_or_else(str::to_owned) }
 }
 
 fn refusal(objection: Option<String>) -> Option<String> {

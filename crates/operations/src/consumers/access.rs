@@ -1,0 +1,47 @@
+//! Checks whether a database has a current inbox that this role may read.
+
+use inbox::internal::Session;
+use tokio_postgres::Client;
+
+use crate::{Database, Error, Result};
+
+const IS_RECEIVER: &str = "
+    select where exists (select from inbox_consumers where consumer = $1)
+              or exists (select from inbox_waiting where consumer = $1)";
+
+/// Whether the tables of the migration `inbox_0009` exist, and this role may read them.
+pub(crate) async fn has_receiver_tables(client: &Client) -> Result<bool> {
+    let sql = "
+        select bool_and(has_table_privilege(to_regclass(name), 'select') is true)
+          from unnest(array['inbox_waiting', 'inbox_consumers', 'inbox_offsets']) name";
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+}
+
+/// Whether `table` exists, and this role may read it.
+pub(crate) async fn can_read(client: &Client, table: &'static str) -> Result<bool> {
+    let sql = format!("select has_table_privilege(to_regclass('{table}'), 'select') is true");
+    Ok(client.query_typed_one(&sql, &[]).await?.try_get(0)?)
+}
+
+/// Whether the consumer is registered or has waiting events.
+pub(crate) async fn is_receiver(session: Session<'_>) -> Result<bool> {
+    Ok(has_receiver_tables(session.client).await? && !session.query(IS_RECEIVER, &[]).await?.is_empty())
+}
+
+/// Connects to `database`, and fails unless its inbox is migrated.
+pub async fn open_migrated(database: &Database) -> Result<Client> {
+    let client = database.open().await?;
+    require_migrated(&client, database).await?;
+    Ok(client)
+}
+
+pub(crate) async fn require_migrated(client: &Client, database: &Database) -> Result<()> {
+    if !has_receiver_tables(client).await? {
+        return Err(Error::Invalid(format!(
+            "cannot read inbox_waiting, inbox_consumers and inbox_offsets in {}; check the URL and the role's \
+             grants, or run `outbox-publisher migrate --inbox --no-outbox`",
+            database.name
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Lists the consumers that an inbox knows.
+
+use std::collections::BTreeSet;
+
+use tokio_postgres::Client;
+
+use super::access::{can_read, has_receiver_tables};
+use crate::{Database, Result, connection::begin_search};
+
+/// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
+/// instead of scanning the table.
+const CONSUMERS: &str = "
+    with recursive known (consumer) as (
+        select min(consumer) from processed_outbox_ids
+         union all
+        select (select min(p.consumer) from processed_outbox_ids p where p.consumer > known.consumer)
+          from known where consumer is not null)
+    select array(select consumer from known where consumer is not null union select consumer from dead_letter_waits)";
+
+/// Lists the consumers that have applied no event since they were retired. A discard stores an id too.
+const RETIRED: &str = "
+    select array(
+        select consumer
+          from (select consumer, max(at) as at from inbox_decisions where action = 'retire' group by consumer) retired
+         where (select true from processed_outbox_ids p
+                 where p.consumer = retired.consumer and p.processed_at > retired.at
+                   and p.processed_at not in (select at from dead_letter_decisions where action = 'discard')
+                 order by p.processed_at desc limit 1) is null)";
+
+/// The consumers that an inbox knows.
+#[derive(Default)]
+pub(crate) struct ConsumerNames {
+    pub(crate) active: BTreeSet<String>,
+    retired: BTreeSet<String>,
+}
+
+/// Returns the names of the consumers that have stored ids or offsets, and are not retired. Returns none if this role
+/// may not read the ids.
+pub async fn active_consumers(database: &Database) -> Result<BTreeSet<String>> {
+    let mut client = database.open().await?;
+    if !can_read(&client, "processed_outbox_ids").await? {
+        return Ok(BTreeSet::new());
+    }
+    Ok(consumer_names(&mut client).await?.active)
+}
+
+/// Returns no names if the database has no inbox.
+pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames> {
+    let tables = "
+        select to_regclass('processed_outbox_ids') is not null
+               and to_regclass('dead_letter_waits') is not null as has_inbox,
+               has_table_privilege(to_regclass('inbox_offsets'), 'select') is true as has_offsets";
+    let tables = client.query_typed_one(tables, &[]).await?;
+    if !tables.try_get::<_, bool>("has_inbox")? {
+        return Ok(ConsumerNames::default());
+    }
+
+    let tx = begin_search(client).await?;
+    let mut retired = BTreeSet::new();
+    if can_read(tx.client(), "inbox_decisions").await?
+        && can_read(tx.client(), "dead_letter_decisions").await?
+    {
+        retired = query_names(tx.client(), RETIRED).await?;
+    }
+    let mut active = query_names(tx.client(), CONSUMERS).await?;
+    active.retain(|name| !retired.contains(name));
+
+    // A consumer that has failed on every event so far is known only by its stored offsets or its registration.
+    if tables.try_get("has_offsets")? {
+        active.extend(
+            query_names(tx.client(), "select array(select distinct consumer from inbox_offsets)").await?,
+        );
+    }
+    if has_receiver_tables(tx.client()).await? {
+        active.extend(query_names(tx.client(), "select array(select consumer from inbox_consumers)").await?);
+    }
+    if can_read(tx.client(), "inbox_watches").await? {
+        active.extend(query_names(tx.client(), "select array(select consumer from inbox_watches)").await?);
+    }
+
+    tx.commit().await?;
+    Ok(ConsumerNames { active, retired })
+}
+
+async fn query_names(client: &Client, sql: &str) -> Result<BTreeSet<String>> {
+    let names: Vec<String> = client.query_typed_one(sql, &[]).await?.try_get(0)?;
+    Ok(names.into_iter().collect())
+}

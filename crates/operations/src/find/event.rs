@@ -1,0 +1,80 @@
+//! The result of a search.
+
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::consumers::ConsumerResult;
+
+/// The result of [`find`].
+#[derive(Default, Serialize)]
+pub struct Search {
+    /// The matching events, oldest first.
+    pub events: Vec<Event>,
+    /// A description of each range of ids or offsets that was read.
+    pub searched: Vec<String>,
+    /// An error message for each database or Kafka cluster that could not be read.
+    pub problems: Vec<String>,
+}
+
+/// An outbox row, with its Kafka records and its outcome at each consumer.
+#[derive(Serialize)]
+pub struct Event {
+    /// The outbox that holds the row.
+    pub outbox: String,
+    /// The row's id.
+    pub outbox_id: i64,
+    /// The event id, which is the same in every copy of the event.
+    pub event_id: Uuid,
+    /// The Kafka key.
+    pub aggregate_id: String,
+    /// The destination topic.
+    pub topic: String,
+    /// The event type, for example `order.created`.
+    pub event_type: String,
+    /// The creation time, in RFC 3339 and UTC.
+    pub created_at: String,
+    /// The row's state: `pending`, `retrying`, `blocked`, `published`, `parked` or `discarded`.
+    pub state: &'static str,
+    /// In the state `blocked`, the earlier row of the same aggregate that must be published first.
+    pub blocked_by: Option<i64>,
+    /// The number of attempts that Kafka or the publisher has refused.
+    pub attempts: i32,
+    /// Why the last of those attempts failed.
+    pub last_error: Option<String>,
+    /// `json`, `binary` or `tombstone`. A binary payload is stored as a JSON string in Base64.
+    pub payload_kind: &'static str,
+    /// Why the row is not published yet.
+    pub waits_because: Option<String>,
+    /// The payload as JSON, truncated to 10,000 characters.
+    pub payload: String,
+    /// The headers as JSON, truncated to 10,000 characters.
+    pub headers: String,
+    /// The trace id, if the event's trace is sampled.
+    pub trace_id: Option<String>,
+    /// The position of each of the event's Kafka records, as `topic/partition/offset`. All but the first are
+    /// duplicates.
+    pub records: Vec<String>,
+    /// The outcome at each consumer of the topic.
+    pub verdicts: Vec<Verdict>,
+    /// The same outcomes, with the states and the targets of the other commands.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub results: Vec<ConsumerResult>,
+    /// The row's publish time. For an unpublished row, this is the creation time.
+    #[serde(skip)]
+    unix_ms: i64,
+}
+
+/// The outcome of an event at one consumer.
+#[derive(Serialize)]
+pub struct Verdict {
+    /// The consumer's name.
+    pub consumer: String,
+    /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. The inbox has
+    /// both applied and discarded events, and telling them apart needs the position of the event's Kafka record. The
+    /// outcome is `applied or discarded` if an operator discarded a record that the search did not find, at the time
+    /// when this event entered the inbox. A receiver's event can also be `waiting` or `skipped`.
+    pub outcome: &'static str,
+    /// Why the consumer dead-lettered the event, or why the event is waiting or was skipped.
+    pub reason: Option<String>,
+}

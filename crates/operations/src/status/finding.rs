@@ -1,0 +1,75 @@
+//! Something that needs an operator's attention, as data.
+
+use serde::Serialize;
+
+use super::Kind;
+
+/// Whether something is known to be wrong.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// It is wrong.
+    Problem,
+    /// It could not be checked.
+    Unchecked,
+}
+
+impl Level {
+    /// The word that pages and commands show.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Problem => "problem",
+            Self::Unchecked => "unchecked",
+        }
+    }
+}
+
+/// Something that needs an operator's attention.
+#[derive(Clone, Serialize)]
+pub struct Finding {
+    pub(crate) kind: Kind,
+    /// Whether it is known to be wrong.
+    pub level: Level,
+    /// Names the outbox or the consumer, and its condition.
+    pub summary: String,
+    /// The cause, or the extent.
+    pub detail: Option<String>,
+    /// The next command.
+    pub command: String,
+}
+
+impl Finding {
+    pub(crate) fn new(kind: Kind, summary: impl Into<String>, command: String) -> Self {
+        let level = match kind {
+            Kind::NotChecked
+            | Kind::Unreachable
+            | Kind::PublisherUnknown
+            | Kind::UncheckedConsumer
+            | Kind::NotWatched
+            | Kind::LagUnknown => Level::Unchecked,
+            _ => Level::Problem,
+        };
+        Self { kind, level, summary: summary.into(), detail: None, command }
+    }
+
+    pub(super) fn because(self, detail: impl ToString) -> Self {
+        Self { detail: Some(detail.to_string()), ..self }
+    }
+
+    /// The page that has the details.
+    pub(crate) fn path(&self) -> &'static str {
+        match self.kind {
+            Kind::BrokenBridge | Kind::StoppedStream | Kind::SchemaDrift | Kind::MissingFromKafka => {
+                "/health"
+            }
+            Kind::RetainedWal | Kind::FullNotifyQueue => "/health",
+            Kind::OverdueTimers => "/timers",
+            Kind::FailedRows | Kind::DeadLetters | Kind::ConsumerGap | Kind::ConsumerPaused => "/failures",
+            Kind::ParkedEvents | Kind::RetryingEvents | Kind::OldWaitingEvents | Kind::UnprunedInbox => {
+                "/failures"
+            }
+            _ => "/",
+        }
+    }
+}
