@@ -2,7 +2,7 @@
 
 use events::{Envelope, Event};
 use inbox::{Accepted, Arrival};
-use recovery::restore::Fence;
+use crate::recovery::restore::Fence;
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
 use telemetry::spans::statements_under;
 

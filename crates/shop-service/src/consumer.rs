@@ -9,7 +9,7 @@ use brew_outbox::{
 };
 use events::{Envelope, Event};
 use messaging::{ConsumeMode, ConsumerOptions, Consumption, KafkaOptions, Received};
-use recovery::restore::{Fence, Monitor};
+use crate::recovery::restore::{Fence, Monitor};
 use runtime::fault::{CrashPoint, crash_if_armed};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
 

@@ -10,6 +10,7 @@ mod grpc;
 #[doc(hidden)]
 pub mod internal;
 mod program;
+pub mod recovery;
 mod service;
 mod sweep;
 

@@ -7,7 +7,7 @@ use auth::Guard;
 use database::Gate;
 use messaging::{ConsumeMode, Tally};
 use proto::inventory::v1::inventory_service_server::InventoryServiceServer;
-use recovery::restore::Monitor;
+use shop_service::recovery::restore::Monitor;
 use runtime::grpc::MAX_REQUEST_BYTES;
 use shop_service::{Apply, Service, Subscription, serve_grpc};
 use tokio::net::TcpListener;
@@ -39,7 +39,7 @@ pub async fn run(
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.inventory);
     let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
 
-    let recovery = recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
+    let recovery = shop_service::recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
     let restore_check = Monitor::new(recovery.clone(), mode);
     let handler = Handler {
         topic: topic.clone(),
@@ -54,7 +54,7 @@ pub async fn run(
     service.tasks.spawn("restore check", check);
     if mode == ConsumeMode::Forever {
         let has_backlog = || async { Ok(false) };
-        service.tasks.spawn("progress", recovery::progress::report(recovery, has_backlog, stop.clone()));
+        service.tasks.spawn("progress", shop_service::recovery::progress::report(recovery, has_backlog, stop.clone()));
     }
 
     let inventory =

@@ -67,7 +67,7 @@ impl From<Error> for Status {
             Error::KeyReused | Error::Refused(_) => Self::failed_precondition(text),
             Error::NoOrder(_) => Self::not_found(text),
             Error::RestorePending => Self::unavailable(text),
-            Error::Database(source) if recovery::restore::is_fenced(source) => restore_check_pending(),
+            Error::Database(source) if shop_service::recovery::restore::is_fenced(source) => restore_check_pending(),
             Error::Database(source) | Error::Outbox(outbox::Error::Append(source)) => database_status(source),
             Error::Outbox(_)
             | Error::Inbox(_)

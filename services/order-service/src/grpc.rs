@@ -11,7 +11,7 @@ use proto::order::v1::{
     ListOrdersRequest, ListOrdersResponse, PlaceOrderRequest, PlaceOrderResponse, WatchOrderRequest,
     WatchOrderResponse, order_service_server::OrderService,
 };
-use recovery::restore::Fence;
+use shop_service::recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
@@ -51,7 +51,7 @@ pub(crate) struct Orders {
     pub(crate) watch_permits: Arc<Semaphore>,
     pub(crate) watch_quota: Quota,
     /// The restore check that `CancelOrder` waits for. It is `None` if `orders.background` is off.
-    pub(crate) restore_check: Option<recovery::restore::Monitor>,
+    pub(crate) restore_check: Option<shop_service::recovery::restore::Monitor>,
     pub(crate) restore_wait: Arc<RestoreWait>,
 }
 

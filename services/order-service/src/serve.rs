@@ -8,7 +8,7 @@ use database::Gate;
 use messaging::ConsumeMode;
 use outbox::internal::LockPolicy;
 use proto::order::v1::order_service_server::OrderServiceServer;
-use recovery::restore::Monitor;
+use shop_service::recovery::restore::Monitor;
 use relay::{Mode, Setup, SharedOptions, Source, Target};
 use runtime::{Health, grpc::MAX_REQUEST_BYTES};
 use secrecy::ExposeSecret;
@@ -137,7 +137,7 @@ async fn start_background(
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.orders.clone());
     let (mode, new_events) = (ConsumeMode::Forever, service.new_events.clone());
 
-    let recovery = recovery::Service::new(Handler::NAME, &db, &kafka, &consumer, &topic);
+    let recovery = shop_service::recovery::Service::new(Handler::NAME, &db, &kafka, &consumer, &topic);
     let restore_check = Monitor::new(recovery.clone(), mode);
     let rebuilder = Rebuilder { topic: topic.clone(), answer_timeout };
     let check = restore_check.clone().run_with_isolation(rebuilder, service.isolates_failures, stop.clone());

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use database::with_timeout;
 use outbox::Wake;
-use recovery::{
+use shop_service::recovery::{
     Service,
     progress::Probe,
     restore::{Fence, Monitor},
@@ -43,7 +43,7 @@ impl Sweeper {
         service: Service,
         restore_check: Monitor,
         shutdown: CancellationToken,
-    ) -> Result<(), recovery::Error> {
+    ) -> Result<(), shop_service::recovery::Error> {
         let probe = Probe::new(service, &PEERS)?;
         let sweeping = async {
             restore_check.passed().await;
@@ -61,7 +61,7 @@ impl Sweeper {
         loop {
             let round = async {
                 probe.round_trip().await?;
-                Ok::<_, recovery::Error>(with_timeout(end_stall(&self.db, &mut sweep, self.max_wait)).await?)
+                Ok::<_, shop_service::recovery::Error>(with_timeout(end_stall(&self.db, &mut sweep, self.max_wait)).await?)
             };
             if let Err(error) = round.await {
                 tracing::warn!(

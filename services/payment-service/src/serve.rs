@@ -11,7 +11,7 @@ use database::Gate;
 use messaging::ConsumeMode;
 use outbox::Wake;
 use proto::payment::v1::payment_service_server::PaymentServiceServer;
-use recovery::restore::Monitor;
+use shop_service::recovery::restore::Monitor;
 use runtime::grpc::MAX_REQUEST_BYTES;
 use shop_service::{Apply, Service, Subscription, serve_grpc};
 use telemetry::catalogue;
@@ -35,7 +35,7 @@ pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> R
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.payments);
     let (mode, new_calls) = (ConsumeMode::Forever, Wake::default());
 
-    let recovery = recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
+    let recovery = shop_service::recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
     let restore_check = Monitor::new(recovery.clone(), mode);
     let subscription =
         Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
@@ -60,7 +60,7 @@ pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> R
         }
     });
     let has_backlog = move || worker.clone().has_backlog();
-    service.tasks.spawn("progress", recovery::progress::report(recovery, has_backlog, stop.clone()));
+    service.tasks.spawn("progress", shop_service::recovery::progress::report(recovery, has_backlog, stop.clone()));
     let oldest = database::poll_gauge(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, stop.clone());
     service.tasks.spawn("oldest call", oldest);
 

@@ -13,7 +13,7 @@ use backon::{BackoffBuilder, ExponentialBuilder};
 use database::{Failure, internal::lets_event_wait, with_timeout};
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
-use recovery::restore::Fence;
+use shop_service::recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 use shop_service::internal::Sweep;
 use telemetry::{catalogue, metrics, spans};

@@ -2,7 +2,7 @@
 
 use events::{Envelope, Event};
 use messaging::Delivery;
-use recovery::restore::{Rebuild, record_finding};
+use shop_service::recovery::restore::{Rebuild, record_finding};
 use sea_orm::DatabaseTransaction;
 
 use super::apply_orders::apply;

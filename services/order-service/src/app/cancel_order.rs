@@ -1,7 +1,7 @@
 //! Cancels an order at the request of its customer or an operator.
 
 use events::OrderId;
-use recovery::restore::Fence;
+use shop_service::recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 
 use crate::{

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use events::OrderId;
-use recovery::restore::Fence;
+use shop_service::recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 use shop_service::internal::Sweep;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use events::{Envelope, Event, OrderCreated};
 use messaging::Delivery;
-use recovery::restore::{Rebuild, record_finding};
+use shop_service::recovery::restore::{Rebuild, record_finding};
 use sea_orm::{DatabaseTransaction, DbErr};
 
 use super::{

@@ -19,7 +19,7 @@ pub fn migrations() -> Vec<Migration> {
     all.push(migration!("order_service", "0001_create_orders"));
     all.push(migration!("order_service", "0002_join_answers"));
     all.push(migration!("order_service", "0003_oldest_confirmed"));
-    all.extend(recovery::migrations());
+    all.extend(shop_service::recovery::migrations());
     all.push(migration!("order_service", "0004_never_reuse_numbers"));
     all.push(migration!("order_service", "0005_create_pipeline_probe"));
     all.extend(database::audit::migrations());

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use events::{Envelope, Event};
 use messaging::Delivery;
-use recovery::restore::Rebuild;
+use shop_service::recovery::restore::Rebuild;
 use sea_orm::DatabaseTransaction;
 
 use super::apply_orders::apply;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use recovery::restore::Fence;
+use shop_service::recovery::restore::Fence;
 use sea_orm::{DatabaseConnection, DbErr};
 use shop_service::internal::Sweep;
 

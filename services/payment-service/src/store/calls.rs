@@ -7,7 +7,7 @@ use std::{
 
 use database::internal::TracedStatement;
 use events::OrderId;
-use recovery::restore::Fence;
+use shop_service::recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use serde_json::{Value as Json, json};
 use shop_service::internal::statement;

@@ -13,7 +13,7 @@ pub fn migrations() -> Vec<Migration> {
     all.extend(inbox::migrations());
     all.push(migration!("payment_service", "0001_create_payments"));
     all.push(migration!("payment_service", "0002_calls_once"));
-    all.extend(recovery::migrations());
+    all.extend(shop_service::recovery::migrations());
     all.push(migration!("payment_service", "0003_restored_payments"));
     all.push(migration!("payment_service", "0004_find_stuck_calls"));
     all

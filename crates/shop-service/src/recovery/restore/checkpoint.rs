@@ -6,7 +6,7 @@
 
 use messaging::{Group, Offsets};
 
-use crate::{Error, Service};
+use crate::recovery::{Error, Service};
 
 /// The ends of the dead-letter topics, and the ends of the input topics just afterwards. All of those dead letters
 /// belong to records below `inputs`.

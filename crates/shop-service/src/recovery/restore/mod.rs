@@ -37,7 +37,7 @@ use telemetry::{catalogue, metrics};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Service};
+use crate::recovery::{Error, Service};
 use checkpoint::Checkpoints;
 pub use store::{Fence, is_fenced, record_finding};
 

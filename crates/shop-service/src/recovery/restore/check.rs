@@ -16,7 +16,7 @@ use super::{
     deferred::Deferred,
     store::{self, State, record_finding},
 };
-use crate::{Error, Service};
+use crate::recovery::{Error, Service};
 
 /// Identifies a record by its position and its outbox id. The position alone is ambiguous, because offsets are reused
 /// if a topic is deleted and created again.

@@ -9,7 +9,7 @@ use std::{
 use messaging::{ApplyError, ConsumerOptions, Group, Received, internal::TopicPartition};
 use telemetry::Reason;
 
-use crate::Error;
+use crate::recovery::Error;
 
 /// A consumer commits its offsets once a second, except during a rebalance.
 const COMMIT_DELAY: Duration = Duration::from_secs(2);

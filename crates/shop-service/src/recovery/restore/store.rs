@@ -10,7 +10,7 @@ use sea_orm::{
 };
 use uuid::Uuid;
 
-use crate::{Error, query};
+use crate::recovery::{Error, query};
 
 const FENCED: &str = "the database has restarted or been restored, and has not been compared with Kafka yet";
 
