@@ -6,7 +6,6 @@
 
 mod envelope;
 mod raw_record;
-mod send_failure;
 pub mod shop;
 
 pub use envelope::{DecodeError, Envelope, EventId, OutboxId, Place, PlaceError, header};
@@ -27,5 +26,5 @@ pub mod topic {
 /// Items that only Brew's own crates use. They can change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{raw_record::RawRecord, send_failure::*};
+    pub use crate::raw_record::RawRecord;
 }

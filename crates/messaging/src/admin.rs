@@ -7,54 +7,23 @@ use std::{
 };
 
 use rdkafka::{
-    admin::{AdminClient, AdminOptions},
+    admin::AdminOptions,
     consumer::Consumer as _,
     error::{KafkaError, RDKafkaErrorCode},
     metadata::Metadata,
 };
 
+pub use crate::topic_creator::TopicSpec;
 use crate::{
     Error, KafkaOptions,
-    client_log::LogContext,
-    dead_letter::EXTRA_BYTES,
     login::Login,
-    native::{Creation, NewTopic},
-    plain_client::{self, Plain},
+    native::Creation,
+    plain_client::{self, Plain, admin_client},
     topic_creator::Creator,
 };
 
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The configuration of a topic to create.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicSpec {
-    /// The topic's name.
-    pub name: String,
-    /// The partition count, which must not change after the topic is created.
-    pub partitions: usize,
-    /// The replication factor.
-    pub replication: i32,
-    /// `min.insync.replicas`: the number of replicas, including the leader, that must store a record before its ack.
-    pub min_in_sync: i32,
-    /// The retention time in milliseconds.
-    pub retention_ms: i64,
-    /// The number of bytes by which the topic's size limit exceeds [`KafkaOptions::max_message_bytes`].
-    pub extra_bytes: usize,
-    /// Whether the topic is compacted. A compacted topic retains the newest record of each key indefinitely. For a
-    /// compacted topic, `retention_ms` sets `min.compaction.lag.ms`, the minimum time for which every record is
-    /// retained.
-    pub compacted: bool,
-}
-
-impl TopicSpec {
-    /// Raises the size limit for a dead-letter topic, so that a record of maximum size still fits after the dead-letter
-    /// headers are added.
-    #[must_use]
-    pub fn of_dead_letters(self) -> Self {
-        Self { extra_bytes: EXTRA_BYTES, ..self }
-    }
-}
 
 /// The result of [`create`] for one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,26 +87,6 @@ pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) 
         }
     }
     Ok(())
-}
-
-/// Creates topics with the broker's default partition count, replication factor and configuration, as Kafka's automatic
-/// topic creation does. Ignores topics that already exist.
-///
-/// # Errors
-/// Returns an error if the broker is unreachable or refuses to create one of the topics.
-pub async fn create_with_defaults(
-    options: &KafkaOptions,
-    names: &[&str],
-    timeout: Duration,
-) -> Result<(), Error> {
-    const BROKER_DEFAULT: i32 = -1;
-    let topics = names.iter().map(|name| NewTopic {
-        name: (*name).to_owned(),
-        partitions: BROKER_DEFAULT,
-        replication: BROKER_DEFAULT,
-        configs: BTreeMap::new(),
-    });
-    Creator::new(options, Creation::Apply, timeout).await?.create_exactly(topics.collect()).await
 }
 
 /// Waits until the broker's metadata lists a new topic, and returns its partition count.
@@ -337,17 +286,6 @@ fn has_no_leader_yet(error: &KafkaError) -> bool {
                 | RDKafkaErrorCode::UnknownTopicOrPartition
         )
     )
-}
-
-pub(crate) async fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogContext>, Error> {
-    Login::loaded(options).await?;
-    let config = options.client("brew-admin");
-
-    // Loading the CA certificates blocks.
-    let created = tokio::task::spawn_blocking(move || config.create_with_context(LogContext)).await?;
-    let admin: AdminClient<_> = created.map_err(Error::kafka("failed to create an admin client"))?;
-    Login::of(options).apply(admin.inner());
-    Ok(admin)
 }
 
 fn metadata_client(options: &KafkaOptions) -> Result<Plain, Error> {

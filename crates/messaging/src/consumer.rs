@@ -6,7 +6,10 @@
 
 mod apply;
 mod context;
+mod error;
 pub(crate) mod manual;
+mod options;
+mod retry;
 mod source;
 mod topic_ids;
 pub(crate) mod tracking;
@@ -16,94 +19,25 @@ use std::{
     convert::Infallible,
     fmt::Display,
     future::{Future, pending},
-    num::NonZeroUsize,
-    ops::Add,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::{FutureExt, TryFutureExt, future::join_all};
-use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use crate::{DeadLetters, Error, KafkaOptions, Offsets, Received, admin};
 
+pub use apply::Consumption;
 use apply::{Applied, Batch};
-pub use apply::{ApplyError, BatchError};
+pub use error::{ApplyError, BatchError, Culprit};
+pub use options::{ConsumeMode, ConsumerOptions};
 use source::{Collected, Source};
-pub use tracking::{Progress, Step};
+pub use tracking::{HeldBack, Progress, Step};
 use waiting::{Evidence, Waiting};
 
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
-
-/// The settings of a [`Consumer`].
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ConsumerOptions {
-    /// The id of the Kafka consumer group.
-    pub group: String,
-    /// The topics to subscribe to.
-    pub topics: Vec<String>,
-    /// The number of group members to run. Each has its own partitions and applies one batch at a time.
-    /// [`ConsumeMode::UntilIdle`] always runs one member.
-    pub members: NonZeroUsize,
-    /// The maximum number of records to apply in one transaction.
-    pub batch_max_records: usize,
-    /// After the first record of a batch arrives, the consumer waits at most this long for more records. A consumer
-    /// under light load does not wait.
-    pub batch_wait_ms: u64,
-    /// Whether a dead letter blocks its aggregate, so that the aggregate's later records are dead-lettered too. If
-    /// false, the later records are still applied.
-    pub dead_letter_aggregates_wait: bool,
-}
-
-/// Determines when a consumer stops.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ConsumeMode {
-    /// Runs until shutdown.
-    Forever,
-    /// Stops when every assigned partition has been read to its end.
-    UntilIdle,
-}
-
-/// The totals of one run of a consumer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Consumption {
-    /// The number of records that were applied, skipped as duplicates or dead-lettered.
-    pub records: u64,
-    /// How many of those records were dead-lettered.
-    pub dead_letters: u64,
-}
-
-impl Add for Consumption {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self { records: self.records + other.records, dead_letters: self.dead_letters + other.dead_letters }
-    }
-}
-
-/// A record that was not applied, because an earlier dead letter blocks its aggregate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldBack {
-    /// The record's index in the batch.
-    pub position: usize,
-    /// The reason to write into this record's dead letter. It names the earlier record that blocks the aggregate.
-    pub reason: String,
-}
-
-impl HeldBack {
-    /// Collects a batch's blocked records. `reasons` has one entry per record: `Some` if the record is blocked, and
-    /// `None` otherwise.
-    pub fn of(reasons: impl IntoIterator<Item = Option<String>>) -> Vec<Self> {
-        let reasons = reasons.into_iter().enumerate();
-        reasons.filter_map(|(position, reason)| Some(Self { position, reason: reason? })).collect()
-    }
-}
 
 /// One or more members of a consumer group.
 pub struct Consumer {
@@ -342,14 +276,4 @@ pub async fn wait_for_topics(
         }
     }
     on_check(None);
-}
-
-/// An endless sequence of retry delays that doubles, with jitter.
-fn backoff() -> impl Iterator<Item = Duration> + Send {
-    ExponentialBuilder::default()
-        .with_min_delay(MIN_RETRY_DELAY)
-        .with_max_delay(MAX_RETRY_DELAY)
-        .with_jitter()
-        .without_max_times()
-        .build()
 }

@@ -16,12 +16,9 @@ use tokio::time::Instant;
 use crate::{
     Ack, Error, KafkaOptions, Producer, Received, Record, RefusedReason,
     processing::{count_retry, event_id_of, trace_id_of},
+    topic_creator::EXTRA_BYTES,
     verbatim::{Omissions, Verbatim},
 };
-
-/// The size limit of a dead-letter topic is raised by this many bytes, so that a record of maximum size still fits
-/// after the dead-letter headers are added.
-pub(crate) const EXTRA_BYTES: usize = 64 * 1024;
 
 static DEAD_LETTERS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_DEAD));
 

@@ -1,11 +1,6 @@
 //! Reads and writes the offsets of a consumer group without joining it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use backon::{BlockingRetryable, ConstantBuilder};
 use rdkafka::{
@@ -13,80 +8,17 @@ use rdkafka::{
     consumer::{CommitMode, Consumer as _},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{
-    Error, KafkaOptions,
-    consumer::tracking,
+    Error, KafkaOptions, Offsets,
     native::{self, GroupDescription},
+    offsets::METADATA,
     plain_client::{LongLived, Plain},
 };
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 const COORDINATOR_RETRIES: ConstantBuilder =
     ConstantBuilder::new().with_delay(Duration::from_millis(250)).with_max_times(20);
-
-/// An offset for each partition of one or more topics. A partition without an entry counts as offset 0.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offsets(BTreeMap<String, BTreeMap<i32, i64>>);
-
-impl Offsets {
-    /// The offset of one partition.
-    #[must_use]
-    pub fn get(&self, topic: &str, partition: i32) -> i64 {
-        self.0.get(topic).and_then(|offsets| offsets.get(&partition)).copied().unwrap_or_default()
-    }
-
-    /// Each topic and partition with its offset.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, i32, i64)> {
-        self.0.iter().flat_map(|(topic, offsets)| {
-            offsets.iter().map(|(partition, offset)| (topic.as_str(), *partition, *offset))
-        })
-    }
-
-    /// Whether `self` is at or past `target` in every partition that `target` lists.
-    #[must_use]
-    pub fn has_reached(&self, target: &Self) -> bool {
-        target.iter().all(|(topic, partition, offset)| self.get(topic, partition) >= offset)
-    }
-
-    /// Returns a copy in which each offset is `combine(offset in self, offset of the same partition in other)`.
-    #[must_use]
-    pub fn zip(&self, other: &Self, combine: impl Fn(i64, i64) -> i64) -> Self {
-        self.iter()
-            .map(|(topic, partition, own)| (topic, partition, combine(own, other.get(topic, partition))))
-            .collect()
-    }
-
-    pub(crate) fn ranges_to(&self, ends: &Self, topic: &str) -> Vec<Range<i64>> {
-        let last = ends.0.get(topic).and_then(|offsets| offsets.keys().last()).copied().unwrap_or(-1);
-        (0..=last).map(|partition| self.get(topic, partition)..ends.get(topic, partition)).collect()
-    }
-
-    fn from_list(list: &TopicPartitionList) -> KafkaResult<Self> {
-        let elements = list.elements();
-        let offsets = elements.iter().map(|element| {
-            element.error()?;
-            let offset = match element.offset() {
-                Offset::Offset(offset) => offset,
-                Offset::End => i64::MAX,
-                _ => 0,
-            };
-            Ok((element.topic(), element.partition(), offset))
-        });
-        offsets.collect()
-    }
-}
-
-impl<'a> FromIterator<(&'a str, i32, i64)> for Offsets {
-    fn from_iter<I: IntoIterator<Item = (&'a str, i32, i64)>>(entries: I) -> Self {
-        let mut offsets = Self::default();
-        for (topic, partition, offset) in entries {
-            offsets.0.entry(topic.to_owned()).or_default().insert(partition, offset);
-        }
-        offsets
-    }
-}
 
 /// A consumer group's committed offsets and their metadata.
 #[derive(Debug, Clone, Default)]
@@ -176,7 +108,7 @@ impl Group {
     pub async fn is_tracked(&self, topics: &[String]) -> Result<bool, Error> {
         self.request("read committed offsets", topics, |client, partitions| {
             let list = committed_offsets(client, &partitions)?;
-            Ok(list.elements().iter().any(|element| element.metadata() == tracking::METADATA))
+            Ok(list.elements().iter().any(|element| element.metadata() == METADATA))
         })
         .await
     }

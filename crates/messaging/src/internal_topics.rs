@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use rdkafka::admin::{AdminOptions, ResourceSpecifier};
 
-use crate::{
-    Error, KafkaOptions,
-    admin::{self, admin_client},
-};
+use crate::{Error, KafkaOptions, admin, plain_client::admin_client};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -16,14 +16,15 @@ mod consumer;
 mod dead_letter;
 mod embedded;
 mod end_offsets;
+mod error;
 mod group;
-mod headers;
 #[doc(hidden)]
 pub mod internal;
 mod internal_topics;
 mod login;
 mod missing_topics;
 mod native;
+mod offsets;
 mod options;
 mod partition;
 mod plain_client;
@@ -32,14 +33,14 @@ mod producer;
 mod raw_headers;
 mod reader;
 mod received;
+mod record;
 mod redrive;
 mod retention;
+pub mod send_failure;
 mod survey;
 mod tally;
 mod topic_creator;
 mod verbatim;
-
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 pub use compat::*;
 pub use consumer::{
@@ -49,113 +50,16 @@ pub use consumer::{
 pub use dead_letter::DeadLetters;
 pub use embedded::EmbeddedBroker;
 pub use end_offsets::Ends;
-pub use group::{Committed, Group, Offsets};
-pub use headers::Headers;
+pub use error::Error;
+pub use group::{Committed, Group};
+pub use offsets::{Offsets, TopicPartition};
 pub use options::{KafkaOptions, parse_brokers};
 pub use partition::{Partitioner, partition_of};
 pub use processing::Processing;
-pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReason, SendOutcome};
+pub use producer::{Ack, Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome};
 pub use reader::{PartitionChunk, RangeReader, fold, follow, read_all, read_from};
 pub use received::Received;
+pub use record::{Headers, Record};
 pub use redrive::DeadLetter;
 pub use retention::{RetentionFuture, is_compacted, retention_fetcher, retentions};
 pub use tally::Tally;
-
-/// An error from a Kafka operation.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// An error from librdkafka.
-    #[error("kafka: {context}")]
-    Kafka {
-        /// The operation that failed.
-        context: &'static str,
-        /// The error that librdkafka returned.
-        source: KafkaError,
-    },
-    /// No broker answered a metadata request in time. The string lists the bootstrap brokers.
-    #[error("no broker is reachable at {0} or at its advertised addresses")]
-    BrokerAway(String),
-    /// A topic was not read to its end in time.
-    #[error(
-        "topic `{topic}`: timed out reading partitions {partitions:?} to the end; a transaction may still \
-         be open"
-    )]
-    EndNotReached {
-        /// The topic's name.
-        topic: String,
-        /// The partitions that still have unread records.
-        partitions: Vec<i32>,
-    },
-    /// A topic's partition count differs from the configured one.
-    #[error("topic `{topic}` has {found} partition(s), expected {declared}")]
-    PartitionCount {
-        /// The topic's name.
-        topic: String,
-        /// The partition count that the broker reports.
-        found: usize,
-        /// The configured partition count.
-        declared: usize,
-    },
-    /// A topic's configuration or metadata could not be read, or access to the topic was denied.
-    #[error("topic `{topic}`: {problem}")]
-    Configuration {
-        /// The topic's name.
-        topic: String,
-        /// A description of the problem.
-        problem: String,
-    },
-    /// A required topic does not exist.
-    #[error("topic `{0}` does not exist")]
-    NoTopic(String),
-    /// A dead letter could not be written. The offset of the original record must not be committed.
-    #[error("dead letter for {0} could not be written")]
-    DeadLetter(String),
-    /// A background thread of this crate panicked, which indicates a bug.
-    #[error("a Kafka call panicked")]
-    Panicked(#[from] tokio::task::JoinError),
-}
-
-impl Error {
-    /// Whether Kafka's ACLs have denied a request about a consumer group or the cluster.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_denial(&self) -> bool {
-        use RDKafkaErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed};
-        matches!(
-            self,
-            Self::Kafka {
-                source: KafkaError::AdminOp(GroupAuthorizationFailed | ClusterAuthorizationFailed)
-                    | KafkaError::MetadataFetch(GroupAuthorizationFailed)
-                    | KafkaError::OffsetFetch(GroupAuthorizationFailed),
-                ..
-            }
-        )
-    }
-
-    /// If the librdkafka `event` reports a failed SASL login or TLS handshake, returns an error that says so. Returns
-    /// `None` for any other event.
-    pub(crate) fn refused_connection(event: &KafkaError) -> Option<Self> {
-        let code = event.rdkafka_error_code()?;
-        let context = match code {
-            RDKafkaErrorCode::Authentication => {
-                "SASL authentication failed; check the sasl_ settings in `kafka.client`"
-            }
-            RDKafkaErrorCode::SSL => "the TLS handshake failed; check the ssl_ settings in `kafka.client`",
-            _ => return None,
-        };
-        Some(Self::Kafka { context, source: KafkaError::Global(code) })
-    }
-
-    pub(crate) fn kafka(context: &'static str) -> impl FnOnce(KafkaError) -> Self {
-        move |source| {
-            let source = match source {
-                // Redact the setting's value, because it may be a password.
-                KafkaError::ClientConfig(result, description, name, _) => {
-                    KafkaError::ClientConfig(result, description, name, "...".to_owned())
-                }
-                other => other,
-            };
-            Self::Kafka { context, source }
-        }
-    }
-}

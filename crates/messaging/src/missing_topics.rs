@@ -6,7 +6,7 @@ use rdkafka::{consumer::Consumer as _, error::RDKafkaErrorCode};
 use regex::Regex;
 
 use crate::{
-    Error, KafkaOptions, admin,
+    Error, KafkaOptions,
     login::Login,
     native::{Creation, NewTopic},
     options::CREATE_TOPICS,
@@ -47,7 +47,7 @@ pub async fn create_missing_topics(
         let new = topics.iter().filter_map(|name| new_topic(name, groups)).collect();
         Creator::new(options, Creation::Apply, timeout).await?.create_exactly(new).await?;
     } else if options.creates_topics() {
-        admin::create_with_defaults(options, topics, timeout).await?;
+        create_with_defaults(options, topics, timeout).await?;
     } else {
         return request_auto_creation(options, topics, timeout).await;
     }
@@ -64,6 +64,26 @@ fn new_topic(name: &str, groups: &[TopicGroup]) -> Option<NewTopic> {
         replication: group.replication,
         configs: group.configs.clone(),
     })
+}
+
+/// Creates topics with the broker's default partition count, replication factor and configuration, as Kafka's automatic
+/// topic creation does. Ignores topics that already exist.
+///
+/// # Errors
+/// Returns an error if the broker is unreachable or refuses to create one of the topics.
+pub async fn create_with_defaults(
+    options: &KafkaOptions,
+    names: &[&str],
+    timeout: Duration,
+) -> Result<(), Error> {
+    const BROKER_DEFAULT: i32 = -1;
+    let topics = names.iter().map(|name| NewTopic {
+        name: (*name).to_owned(),
+        partitions: BROKER_DEFAULT,
+        replication: BROKER_DEFAULT,
+        configs: BTreeMap::new(),
+    });
+    Creator::new(options, Creation::Apply, timeout).await?.create_exactly(topics.collect()).await
 }
 
 /// No other client allows auto-creation, so no other metadata request can create a topic with the broker's defaults.

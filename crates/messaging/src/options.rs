@@ -9,8 +9,10 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use crate::{
     Partitioner,
     login::{Login, SECRET_PROPERTIES, secret_source},
-    producer::MIN_CLIENTS,
 };
+
+/// The extra clients take the first client's place, so a single one would gain nothing.
+pub(crate) const MIN_CLIENTS: usize = 2;
 
 /// The connection settings that producers, consumers and admin clients share.
 #[derive(Debug, Clone, Deserialize)]

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rdkafka::{
     ClientConfig,
+    admin::AdminClient,
     consumer::{BaseConsumer, Consumer as _},
 };
 
@@ -19,6 +20,17 @@ pub(crate) fn create(options: &KafkaOptions, config: &ClientConfig) -> Result<(P
         config.create_with_context(LogContext).map_err(Error::kafka("failed to create a client"))?;
     login.apply(client.client());
     Ok((client, login))
+}
+
+pub(crate) async fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogContext>, Error> {
+    Login::loaded(options).await?;
+    let config = options.client("brew-admin");
+
+    // Loading the CA certificates blocks.
+    let created = tokio::task::spawn_blocking(move || config.create_with_context(LogContext)).await?;
+    let admin: AdminClient<_> = created.map_err(Error::kafka("failed to create an admin client"))?;
+    Login::of(options).apply(admin.inner());
+    Ok(admin)
 }
 
 /// A client for requests over a long time. It is replaced when its certificates change.

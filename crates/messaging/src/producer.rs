@@ -38,7 +38,7 @@ use futures::future::OptionFuture;
 use rdkafka::{config::ClientConfig, metadata::Metadata, producer::Producer as _};
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::{Error, Headers, KafkaOptions, Partitioner, login::Login};
+use crate::{Error, KafkaOptions, Partitioner, Record, login::Login};
 
 pub use acks::Ack;
 use acks::Acks;
@@ -47,7 +47,6 @@ pub use failure::{ProducerFailure, RefusedReason};
 pub use partition_backoff::Avoided;
 use partition_backoff::Backoff;
 use phase::Batch;
-pub(crate) use pool::MIN_CLIENTS;
 use pool::Pool;
 pub use pool::extra_clients;
 use topics::Topics;
@@ -55,26 +54,6 @@ use topics::Topics;
 /// How often the sending task polls for delivery reports. Tokio rounds this up to 1 ms. A dedicated polling thread
 /// would use about 20% more CPU at low load.
 const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
-
-/// A record to send.
-#[derive(Debug, Clone)]
-pub struct Record<'a> {
-    /// The destination topic.
-    pub topic: &'a str,
-    /// The key, which determines the partition.
-    pub key: &'a [u8],
-    /// The record's value.
-    pub payload: &'a [u8],
-    /// The record's headers, in order.
-    pub headers: Headers,
-}
-
-impl Record<'_> {
-    /// The size of the key, value and headers in bytes, without protocol overhead.
-    pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + self.payload.len() + self.headers.bytes()
-    }
-}
 
 /// The result of sending a batch.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
 
 use rdkafka::admin::{AdminOptions, ConfigResource, OwnedResourceSpecifier, ResourceSpecifier};
 
-use crate::{Error, KafkaOptions, admin::admin_client};
+use crate::{Error, KafkaOptions, plain_client::admin_client};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

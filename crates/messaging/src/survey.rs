@@ -4,16 +4,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 
-use crate::{Error, Group, consumer::tracking::METADATA, group::TIMEOUT, native, plain_client::Plain};
-
-/// Names a partition.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TopicPartition {
-    /// The topic's name.
-    pub topic: String,
-    /// The partition's number.
-    pub partition: i32,
-}
+use crate::{
+    Error, TopicPartition,
+    group::{Group, TIMEOUT},
+    native,
+    offsets::METADATA,
+    plain_client::Plain,
+};
 
 /// A group's committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

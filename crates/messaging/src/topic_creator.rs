@@ -12,9 +12,9 @@ use tokio::sync::OnceCell;
 
 use crate::{
     Error, KafkaOptions,
-    admin::{self, TopicSpec},
     client_log::LogContext,
     native::{self, Creation, NewTopic, TopicRefusal},
+    plain_client::admin_client,
 };
 
 const SEGMENT: &str = "segment.ms";
@@ -26,7 +26,41 @@ const OMISSIONS: [&[&str]; 3] = [&[SEGMENT], &[MIN_IN_SYNC], &[SEGMENT, MIN_IN_S
 /// longer. That is safe, because the inbox reads the actual value, but it can stop the inbox from being pruned.
 const SEGMENT_MS: &str = "604800000";
 
-/// Fails if [`admin::create`] would fail for this topic, and gives the broker's reason. Creates nothing.
+/// The size limit of a dead-letter topic is raised by this many bytes, so that a record of maximum size still fits
+/// after the dead-letter headers are added.
+pub(crate) const EXTRA_BYTES: usize = 64 * 1024;
+
+/// The configuration of a topic to create.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicSpec {
+    /// The topic's name.
+    pub name: String,
+    /// The partition count, which must not change after the topic is created.
+    pub partitions: usize,
+    /// The replication factor.
+    pub replication: i32,
+    /// `min.insync.replicas`: the number of replicas, including the leader, that must store a record before its ack.
+    pub min_in_sync: i32,
+    /// The retention time in milliseconds.
+    pub retention_ms: i64,
+    /// The number of bytes by which the topic's size limit exceeds [`KafkaOptions::max_message_bytes`].
+    pub extra_bytes: usize,
+    /// Whether the topic is compacted. A compacted topic retains the newest record of each key indefinitely. For a
+    /// compacted topic, `retention_ms` sets `min.compaction.lag.ms`, the minimum time for which every record is
+    /// retained.
+    pub compacted: bool,
+}
+
+impl TopicSpec {
+    /// Raises the size limit for a dead-letter topic, so that a record of maximum size still fits after the dead-letter
+    /// headers are added.
+    #[must_use]
+    pub fn of_dead_letters(self) -> Self {
+        Self { extra_bytes: EXTRA_BYTES, ..self }
+    }
+}
+
+/// Fails if [`admin::create`](crate::admin::create) would fail for this topic, and gives the broker's reason. Creates nothing.
 pub async fn validate_creation(
     options: &KafkaOptions,
     spec: &TopicSpec,
@@ -49,7 +83,7 @@ impl<'a> Creator<'a> {
         creation: Creation,
         timeout: Duration,
     ) -> Result<Self, Error> {
-        let client = Arc::new(admin::admin_client(options).await?);
+        let client = Arc::new(admin_client(options).await?);
         Ok(Self { options, client, lowest_min_in_sync: OnceCell::new(), creation, timeout })
     }
 

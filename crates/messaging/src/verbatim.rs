@@ -7,8 +7,8 @@ use rdkafka::{Message, message::BorrowedMessage};
 
 use crate::{
     Headers, Received,
-    headers::Exact,
     raw_headers::{self, RawHeader},
+    record::Exact,
 };
 
 /// A record, and how it differs from its [`Received`].

@@ -3,6 +3,7 @@
 use std::{
     fmt::Display,
     future::Future,
+    ops::Add,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,53 +18,31 @@ use crate::{
 };
 
 use super::{
-    Consumption, Progress, Step, backoff,
+    Progress, Step,
+    error::{ApplyError, BatchError},
+    retry::backoff,
     source::Source,
-    waiting::{Culprit, Verdict, Waiting},
+    waiting::{Verdict, Waiting},
 };
 
 /// Records that have failed this often in a row are split, because one of them may be the cause.
 const SPLIT_AFTER_FAILURES: u32 = 3;
 
-/// The reason why a batch was not applied. The batch has had no effect.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ApplyError {
-    /// The transaction conflicted with another one, for example in a deadlock.
-    #[error("conflict: {0}")]
-    Conflict(Reason),
-    /// The database or another dependency is unavailable.
-    #[error("unavailable: {0}")]
-    Unavailable(Reason),
-    /// At least one record can never be applied.
-    #[error("bad data: {0}")]
-    Data(Reason),
+/// The totals of one run of a consumer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Consumption {
+    /// The number of records that were applied, skipped as duplicates or dead-lettered.
+    pub records: u64,
+    /// How many of those records were dead-lettered.
+    pub dead_letters: u64,
 }
 
-impl ApplyError {
-    /// The reason, whatever the kind of the error is.
-    #[must_use]
-    pub fn reason(&self) -> &Reason {
-        let (Self::Conflict(reason) | Self::Unavailable(reason) | Self::Data(reason)) = self;
-        reason
+impl Add for Consumption {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { records: self.records + other.records, dead_letters: self.dead_letters + other.dead_letters }
     }
-}
-
-/// Extends [`ApplyError`], whose variants are released.
-#[derive(Debug, thiserror::Error)]
-pub enum BatchError {
-    /// The error is handled according to its kind.
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    /// The batch's only event has failed, and may heal. It waits while other keys go on.
-    #[error("{reason}")]
-    Event {
-        /// Successes of this type show that the handler works.
-        event_type: String,
-        /// What the error points to.
-        culprit: Culprit,
-        /// The handler's error.
-        reason: Reason,
-    },
 }
 
 pub(super) enum Applied {

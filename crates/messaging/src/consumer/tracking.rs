@@ -24,9 +24,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::{HeldBack, Offsets, verbatim::Verbatim};
-
-pub(crate) const METADATA: &str = "brew-inbox";
+use crate::{Offsets, offsets::METADATA, verbatim::Verbatim};
 
 /// A change of one partition's offset in the consumer's database.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +108,24 @@ pub fn stamps_of(step: &Step) -> Stamps {
 pub fn check_after(step: &Step) -> Step {
     let stamps = Stamps { expected: step.stamps.new, new: step.stamps.new };
     Step { topic_id: step.topic_id, stamps, ..Step::new(&step.topic, step.partition, step.to, step.to) }
+}
+
+/// A record that was not applied, because an earlier dead letter blocks its aggregate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldBack {
+    /// The record's index in the batch.
+    pub position: usize,
+    /// The reason to write into this record's dead letter. It names the earlier record that blocks the aggregate.
+    pub reason: String,
+}
+
+impl HeldBack {
+    /// Collects a batch's blocked records. `reasons` has one entry per record: `Some` if the record is blocked, and
+    /// `None` otherwise.
+    pub fn of(reasons: impl IntoIterator<Item = Option<String>>) -> Vec<Self> {
+        let reasons = reasons.into_iter().enumerate();
+        reasons.filter_map(|(position, reason)| Some(Self { position, reason: reason? })).collect()
+    }
 }
 
 /// The result of a transaction of a tracked consumer.

@@ -5,7 +5,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use events::internal::KafkaError::InvalidTimestamp;
 use rdkafka::{
     ClientContext, Message,
     config::RDKafkaLogLevel,
@@ -17,9 +16,10 @@ use super::{
     failure::{self, ProducerFailure},
     refusals::Refusal,
     throttle::{Statistics, Throttle},
-    topics::BrokerId,
 };
-use crate::{client_log, native};
+use crate::{client_log, native, send_failure::KafkaError::InvalidTimestamp};
+
+pub(super) type BrokerId = i32;
 
 /// The position at which the broker stored a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

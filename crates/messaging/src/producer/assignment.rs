@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{client::ClientId, topics::BrokerId};
+use super::{acks::BrokerId, client::ClientId};
 
 /// A topic's **weight** is its partition count plus this, which stands for the topic's own state.
 const TOPIC_WEIGHT: usize = 12;

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use events::internal::{KafkaError, NOT_AUTHORIZED};
 use tokio::time::Instant;
 
 use super::{
@@ -20,6 +19,7 @@ use super::{
     selection::Candidate,
     topics::PartitionId,
 };
+use crate::send_failure::{KafkaError, NOT_AUTHORIZED};
 
 /// How long to wait for the ack of the first record sent to a partition. If the timeout expires and other partitions
 /// have responded, the producer starts to skip this partition. The timeout doubles each time the partition is skipped

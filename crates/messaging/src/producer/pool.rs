@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{Acks, Client};
-use crate::{Error, KafkaOptions, survey::TopicPartition};
+use crate::{Error, KafkaOptions, TopicPartition, options::MIN_CLIENTS};
 
 /// A phase is slow if, with one client, its last request waits longer than this behind the others.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(10);
@@ -33,8 +33,6 @@ const MAX_DISCOUNT: u32 = 8;
 const IDLE_TIME: Duration = Duration::from_secs(30);
 const RESIZE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The extra clients take the first client's place, so a single one would gain nothing.
-pub(crate) const MIN_CLIENTS: usize = 2;
 const DEFAULT_MAX_CLIENTS: usize = 24;
 /// A client has a thread for each broker, so the default limit is lower on a large cluster.
 const DEFAULT_MAX_BROKER_THREADS: usize = 144;

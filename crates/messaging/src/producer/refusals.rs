@@ -3,12 +3,11 @@
 //! Delivery reports do not show that. librdkafka retries some errors indefinitely, and after others it fails the
 //! records of every partition alike. Only its log has the broker's answer for each partition.
 
+use crate::send_failure::{KafkaError, NOT_AUTHORIZED};
 use std::{
     collections::BTreeSet,
     sync::{Mutex, PoisonError},
 };
-
-use events::internal::{KafkaError, NOT_AUTHORIZED};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Refusal {

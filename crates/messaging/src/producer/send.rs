@@ -6,7 +6,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use events::internal::KafkaError;
 use rdkafka::producer::{BaseRecord, Producer as _, PurgeConfig};
 use tokio::time::Instant;
 
@@ -18,7 +17,8 @@ use super::{
     selection::{Candidate, load_of},
     topics::PartitionId,
 };
-use crate::headers::Exact;
+use crate::record::Exact;
+use crate::send_failure::KafkaError;
 
 /// The maximum number of phases per batch that send one record to each partition. A batch needs only a few, unless
 /// its records are sent one by one.

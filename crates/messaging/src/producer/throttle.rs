@@ -6,11 +6,12 @@
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
 
-use events::internal::{KafkaError, THROTTLED};
 use opentelemetry::metrics::Counter;
 use serde::Deserialize;
 use telemetry::{catalogue, metrics};
 use tokio::time::Instant;
+
+use crate::send_failure::{KafkaError, THROTTLED};
 
 static THROTTLED_RESPONSES: LazyLock<Counter<u64>> =
     LazyLock::new(|| metrics::counter(&catalogue::KAFKA_THROTTLED));

@@ -8,8 +8,8 @@ use std::{
 use rdkafka::metadata::Metadata;
 use tokio::time::Instant;
 
-use super::{Record, assignment::Assignment, client::ClientId, pool::Demand};
-use crate::{Partitioner, survey::TopicPartition};
+use super::{acks::BrokerId, assignment::Assignment, client::ClientId, pool::Demand};
+use crate::{Partitioner, Record, TopicPartition};
 
 /// The producer sends its first record to a partition alone, and waits for the ack. It does so again if it has had no
 /// ack from the partition for this long. The reason is that the broker forgets an idle producer after
@@ -17,8 +17,6 @@ use crate::{Partitioner, survey::TopicPartition};
 const WARM_FOR: Duration = Duration::from_secs(3600);
 /// An older ack may come from a topic that was deleted since, and a failed probe would keep the pool from growing.
 const IN_USE_FOR: Duration = Duration::from_secs(30);
-
-pub(super) type BrokerId = i32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PartitionId {

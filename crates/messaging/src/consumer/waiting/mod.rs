@@ -15,8 +15,12 @@ use std::{
 
 use events::Place;
 
-use super::{MAX_RETRY_DELAY, MIN_RETRY_DELAY, tracking::offsets_past};
-use crate::{Offsets, survey::TopicPartition, verbatim::Verbatim};
+use super::{
+    error::Culprit,
+    retry::{MAX_RETRY_DELAY, MIN_RETRY_DELAY},
+    tracking::offsets_past,
+};
+use crate::{Offsets, TopicPartition, verbatim::Verbatim};
 pub use evidence::Evidence;
 use evidence::{KeyHash, key_of};
 
@@ -28,17 +32,6 @@ const MAX_RECORDS: usize = 10_000;
 const MAX_BYTES: usize = 32 * 1024 * 1024;
 /// Retries can run for this long before new records get their turn.
 pub(super) const RETRY_BURST: Duration = Duration::from_millis(100);
-
-/// What an event's error points to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Culprit {
-    /// The event may be bad. No other culprit makes a dead letter.
-    Event,
-    /// Another transaction holds a lock.
-    Lock,
-    /// Anything else, such as a missing table or a revoked grant.
-    Database,
-}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {

@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn names_and_data_in_a_reason_do_not_change_its_cause() {
-        assert!(PHRASES.iter().all(|(phrase, _)| !crate::topic::is_name(phrase)));
+        assert!(PHRASES.iter().all(|(phrase, _)| !events::topic::is_name(phrase)));
         for (reason, expected) in [
             ("topic shop.timestamps is unknown to the broker", SendFailure::MissingTopic),
             ("topic throttles was not authorized by the ACLs for 600 s", SendFailure::DeniedTopic),

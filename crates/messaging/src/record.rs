@@ -7,6 +7,26 @@ use crate::raw_headers::{self, RawHeader};
 /// The number of headers that Brew's outbox relay usually puts on a record. The list grows if there are more.
 const INITIAL_CAPACITY: usize = 8;
 
+/// A record to send.
+#[derive(Debug, Clone)]
+pub struct Record<'a> {
+    /// The destination topic.
+    pub topic: &'a str,
+    /// The key, which determines the partition.
+    pub key: &'a [u8],
+    /// The record's value.
+    pub payload: &'a [u8],
+    /// The record's headers, in order.
+    pub headers: Headers,
+}
+
+impl Record<'_> {
+    /// The size of the key, value and headers in bytes, without protocol overhead.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len() + self.payload.len() + self.headers.bytes()
+    }
+}
+
 /// A record's headers, in order. Each header is copied straight into librdkafka's list when it is added. That avoids a
 /// second copy, which matters because a batch can have tens of thousands of headers.
 #[derive(Debug, Clone, Default)]
