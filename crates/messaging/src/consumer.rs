@@ -5,6 +5,7 @@
 //! time.
 
 mod apply;
+mod client;
 mod context;
 mod error;
 pub(crate) mod manual;
@@ -12,6 +13,7 @@ mod options;
 mod retry;
 mod source;
 mod topic_ids;
+mod tracker;
 pub(crate) mod tracking;
 pub(crate) mod waiting;
 

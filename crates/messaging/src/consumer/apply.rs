@@ -63,9 +63,9 @@ struct Item<'r, T> {
 }
 
 /// A batch, and the member that applies it.
-pub(super) struct Batch<'a, G> {
+pub(super) struct Batch<'a, 'c, G> {
     pub(super) records: &'a [Verbatim],
-    pub(super) source: &'a mut Source,
+    pub(super) source: &'a mut Source<'c>,
     pub(super) writer: &'a mut DeadLetters,
     pub(super) waiting: &'a mut Waiting,
     pub(super) on_dead_letter: Option<&'a G>,
@@ -74,7 +74,7 @@ pub(super) struct Batch<'a, G> {
     pub(super) settled: Consumption,
 }
 
-impl<G, H> Batch<'_, G>
+impl<G, H> Batch<'_, '_, G>
 where
     G: Fn(Received) -> H,
     H: Future<Output = Result<(), ApplyError>>,
@@ -93,7 +93,7 @@ where
             return Ok(Applied::Stopped);
         }
         // librdkafka keeps the old topic's offsets and leader epochs, so the member must stop and be replaced.
-        if self.shutdown.run_until_cancelled(self.source.has_recreated_topic()).await != Some(false) {
+        if self.shutdown.run_until_cancelled(self.source.tracker.has_recreated_topic()).await != Some(false) {
             self.shutdown.cancel();
             return Ok(Applied::Stopped);
         }
@@ -120,7 +120,7 @@ where
     async fn prepare_offsets(&mut self) -> Result<bool, Error> {
         for delay in backoff() {
             let prepared = match self.source.fetch_expected_offsets().await {
-                Ok(()) if !self.records.is_empty() => self.source.commit_rewind().await,
+                Ok(()) if !self.records.is_empty() => self.source.tracker.commit_rewind().await,
                 fetched => fetched,
             };
             let Err(error) = prepared else { return Ok(false) };
@@ -155,25 +155,25 @@ where
             }
             // A revoked partition's offset in the database can no longer be checked. The database may have lost earlier
             // records of that partition, and applying this batch before them would break the order.
-            let has_lost_batch = self.source.is_tracked && self.source.expected().has_lost_any(self.records);
-            if has_lost_batch || self.source.may_have_lost(self.waiting) {
+            let has_lost_batch = self.source.client.expected().has_lost_any(self.records);
+            if has_lost_batch || self.source.tracker.may_have_lost(self.waiting) {
                 return Ok(Applied::Revoked);
             }
 
             let records = Vec::from_iter(part.iter().map(|item| item.record));
-            let steps = self.source.steps_to_apply(&records, self.records, self.waiting);
+            let steps = self.source.tracker.steps_to_apply(&records, self.records, self.waiting);
             let events = part.iter().map(|item| Arc::clone(&item.event)).collect();
             let Attempt { result, trace_id } = Attempt::run(Box::pin(apply(events, steps.clone()))).await;
 
             let is_stopped = match (result, records.as_slice()) {
                 (Ok(Progress::Behind(offsets)), _) => return Ok(Applied::Behind(offsets)),
                 (Ok(Progress::Applied(held)), _) => {
-                    self.source.stepped(&steps);
+                    self.source.tracker.stepped(&steps);
                     delays = backoff();
                     failures = 0;
                     self.settle(&records, held).await?;
                     // The rest of the batch may stall, and the shop's restore check must see what was consumed.
-                    self.source.store_steps(&steps);
+                    self.source.tracker.store_steps(&steps);
                     false
                 }
                 (
@@ -223,12 +223,12 @@ where
         F: Future<Output = Result<Progress, BatchError>>,
     {
         for delay in backoff() {
-            if self.source.may_have_lost(self.waiting) {
+            if self.source.tracker.may_have_lost(self.waiting) {
                 return Ok(Applied::Revoked);
             }
             let mut steps = match self.records {
                 [] => self.source.checks(self.waiting),
-                records => self.source.steps_past(records, self.waiting),
+                records => self.source.tracker.steps_past(records, self.waiting),
             };
             // A dead letter can block its key in a transaction without steps. A new stamp reveals the loss of that too.
             if !self.records.is_empty() && self.settled.dead_letters == 0 {
@@ -242,8 +242,8 @@ where
                 Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
                 Ok(Progress::Applied(_)) => {
                     match self.records {
-                        [] => self.source.track_checked(&steps).await,
-                        _ => self.source.stepped(&steps),
+                        [] => self.source.tracker.track_checked(&steps).await,
+                        _ => self.source.tracker.stepped(&steps),
                     }
                     return Ok(Applied::All);
                 }

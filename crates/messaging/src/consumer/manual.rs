@@ -3,86 +3,88 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use rdkafka::{
-    Offset, TopicPartitionList,
+    TopicPartitionList,
     consumer::{CommitMode, Consumer as _},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ConsumerOptions, source::Source, tracking::METADATA};
-use crate::{Error, KafkaOptions, Offsets, survey::TopicPartition, verbatim::Verbatim};
+use super::{
+    client::{Client, commit_list},
+    options::ConsumerOptions,
+};
+use crate::{Error, KafkaOptions, Offsets, Received, TopicPartition};
 
 /// One member of a consumer group. Rebalances happen only inside [`Self::receive`]. The caller reports the lag.
 pub struct ManualMember {
-    source: Source,
+    client: Client,
 }
 
 impl ManualMember {
     /// Joins the group in the background.
     pub fn new(kafka: &KafkaOptions, options: &ConsumerOptions) -> Result<Self, Error> {
-        Source::new(kafka, options, &options.group).map(Self::of)
+        Client::new(kafka, options, &options.group).map(Self::of)
     }
 
-    fn of(mut source: Source) -> Self {
-        source.is_tracked = true;
-        source.inner.context().is_manual.store(true, Relaxed);
-        Self { source }
+    fn of(client: Client) -> Self {
+        client.inner.context().is_manual.store(true, Relaxed);
+        Self { client }
     }
 
     /// Leaves the group, and joins it again with a new client. Returns `None` after `shutdown`.
     pub async fn replace(self, shutdown: &CancellationToken) -> Option<Self> {
-        self.source.replace(shutdown).await.map(Self::of)
+        self.client.replace(shutdown).await.map(Self::of)
     }
 
     /// Keeps the password up to date. Completes when new certificates require [`Self::replace`].
     pub fn until_outdated(&self) -> impl Future<Output = ()> + use<> {
-        self.source.until_outdated()
+        self.client.until_outdated()
     }
 
     /// Whether only [`Self::replace`] can show that the ACLs allow a denied topic again.
     #[must_use]
     pub fn is_denial_check_due(&self) -> bool {
-        self.source.is_denial_check_due()
+        self.client.is_denial_check_due()
     }
 
     /// Returns the current error if only an operator can fix it.
     #[must_use]
     pub fn lasting_error(&self) -> Option<String> {
-        self.source.lasting_error()
+        self.client.lasting_error()
     }
 
     /// Returns the next record, or `None` after a transient error. It is cancellation safe.
-    pub async fn receive(&self) -> Result<Option<Verbatim>, Error> {
-        self.source.receive().await
+    pub async fn receive(&self) -> Result<Option<Received>, Error> {
+        self.client.receive().await
     }
 
     /// The number of rebalances that have changed this member's partitions.
     #[must_use]
     pub fn rebalances(&self) -> usize {
-        self.source.rebalances()
+        self.client.rebalances()
     }
 
     /// Whether the member has owned `name` without a break since [`Self::take_assigned`] returned it.
     #[must_use]
     pub fn has_kept(&self, name: &TopicPartition) -> bool {
-        self.source.expected().get(&name.topic, name.partition).is_some()
+        self.client.expected().get(&name.topic, name.partition).is_some()
     }
 
     /// Returns the partitions that were assigned since the last call. They are paused.
     #[must_use]
     pub fn take_assigned(&self) -> Vec<TopicPartition> {
-        names(self.source.expected().take_unknown())
+        names(self.client.expected().take_unknown())
     }
 
     /// Returns the partitions that librdkafka does not fetch. [`Self::seek`] restarts them.
     #[must_use]
     pub fn take_stalled(&self) -> Vec<TopicPartition> {
-        names(self.source.inner.context().take_stalled())
+        names(self.client.inner.context().take_stalled())
     }
 
     /// Discards the prefetched records of `name`, and reads on from `offset`.
     pub fn seek(&self, name: &TopicPartition, offset: i64) -> Result<(), Error> {
-        self.source.expected().set(&name.topic, name.partition, offset);
-        self.source
+        self.client.expected().set(&name.topic, name.partition, offset);
+        self.client
             .reassign(|topic, partition| partition == name.partition && topic == name.topic)
             .map_err(Error::kafka("failed to position a partition"))
     }
@@ -91,35 +93,31 @@ impl ManualMember {
     pub fn set_paused(&self, name: &TopicPartition, is_paused: bool) -> Result<(), Error> {
         let mut list = TopicPartitionList::new();
         list.add_partition(&name.topic, name.partition);
-        let result = if is_paused { self.source.inner.pause(&list) } else { self.source.inner.resume(&list) };
+        let result = if is_paused { self.client.inner.pause(&list) } else { self.client.inner.resume(&list) };
         result.map_err(Error::kafka("failed to pause or resume a partition"))
     }
 
     /// The offset after each partition's last received record or transaction marker.
     #[must_use]
     pub fn positions(&self) -> Offsets {
-        self.source.positions()
+        self.client.positions()
     }
 
     /// The log start offset from the latest fetch of `name`.
     #[must_use]
     pub fn log_start(&self, name: &TopicPartition) -> Option<i64> {
-        self.source.log_start(&name.topic, name.partition)
+        self.client.log_start(&name.topic, name.partition)
     }
 
     /// Has librdkafka commit `offset` within a second, or when the member gives up the partition.
     pub fn store_offset(&self, name: &TopicPartition, offset: i64) {
-        self.source.store_offsets(&Offsets::from_iter([(name.topic.as_str(), name.partition, offset)]));
+        self.client.store_offsets(&Offsets::from_iter([(name.topic.as_str(), name.partition, offset)]));
     }
 
     /// Commits `offset` in the background. Unlike [`Self::store_offset`], this also commits an equal or lower offset.
     pub fn commit(&self, name: &TopicPartition, offset: i64) {
-        let mut list = TopicPartitionList::new();
-        let mut element = list.add_partition(&name.topic, name.partition);
-        element.set_metadata(METADATA);
-
-        let prepared = element.set_offset(Offset::Offset(offset));
-        if let Err(error) = prepared.and_then(|()| self.source.inner.commit(&list, CommitMode::Async)) {
+        let list = commit_list([(name.topic.as_str(), name.partition, offset)]);
+        if let Err(error) = list.and_then(|list| self.client.inner.commit(&list, CommitMode::Async)) {
             tracing::debug!(%error, "failed to commit an offset");
         }
     }
