@@ -1,6 +1,7 @@
 //! Bearer tokens and TLS for Brew's listeners. A [`Guard`] turns a request's token into a [`Caller`].
 
 mod caller;
+mod error;
 mod keys;
 mod options;
 mod quota;
@@ -16,34 +17,12 @@ use tonic::{
 };
 
 pub use caller::{Caller, Denied};
+pub use error::Error;
 pub use options::{Options, load};
 pub use quota::{Quota, Share};
+pub use tls::Certificate;
 pub use verifier::MAX_TOKEN_BYTES;
 use verifier::Verifier;
-
-/// An `[auth]` or `[tls]` setting is invalid, or names a file that cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("`{setting}` cannot be used: {problem}")]
-pub struct Error {
-    setting: &'static str,
-    problem: String,
-}
-
-impl Error {
-    fn new(setting: &'static str, problem: impl ToString) -> Self {
-        Self { setting, problem: problem.to_string() }
-    }
-}
-
-/// A listener's certificate chain and private key.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct Certificate {
-    /// The certificate chain, in PEM format.
-    pub chain: Vec<u8>,
-    /// The private key, in PEM format.
-    pub key: Vec<u8>,
-}
 
 /// Provides token authentication and TLS for one listening port. The default guard has both turned off.
 #[derive(Clone, Default)]

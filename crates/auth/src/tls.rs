@@ -15,10 +15,20 @@ use secrecy::ExposeSecret;
 use telemetry::{catalogue, metrics};
 use tokio::sync::watch;
 
-use crate::{Certificate, Error, options::Tls};
+use crate::{Error, options::Tls};
 
 const CERT_FILE: &str = "tls.cert_file";
 const KEY_FILE: &str = "tls.key_file";
+
+/// A listener's certificate chain and private key.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Certificate {
+    /// The certificate chain, in PEM format.
+    pub chain: Vec<u8>,
+    /// The private key, in PEM format.
+    pub key: Vec<u8>,
+}
 
 /// Returns the certificate as it is now, and a server configuration that follows changes of its files.
 pub(crate) async fn load(options: &Tls) -> Result<(Certificate, Arc<ServerConfig>), Error> {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use sea_orm::{ConnAcquireErr, DatabaseConnection, DbErr, sqlx};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{Options, TIMED_OUT};
+use crate::{Options, timeout::TIMED_OUT};
 
 /// The number of connections reserved for the service's background tasks, such as its Kafka consumer and the task that
 /// cancels expired orders.

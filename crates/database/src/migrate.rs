@@ -13,9 +13,11 @@ use secrecy::ExposeSecret;
 use tokio::time::Instant;
 
 use crate::{
-    ConnectionString, Error, Failure, Options, SCHEMA_STATE, WantedSchema, failure,
+    ConnectionString, Error, Failure, Options, failure,
     holders::{BUSY_TABLES, Holder, LOCK_HOLDERS, await_next_attempt},
-    open, session,
+    pool::open,
+    schema::{SCHEMA_STATE, WantedSchema},
+    session,
 };
 
 /// A schema change and the SQL that reverts it.

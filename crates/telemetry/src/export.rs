@@ -15,15 +15,10 @@ use opentelemetry_sdk::{
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::{Error, catalogue, metrics};
+use crate::{Error, catalogue, environment::variable, metrics};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
-
-/// Returns the value of the environment variable `name`. An empty variable counts as unset.
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
 
 fn otlp(name: &str) -> Option<String> {
     variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))

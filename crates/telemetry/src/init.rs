@@ -20,8 +20,9 @@ use tracing_subscriber::{
 use uuid::Uuid;
 
 use crate::{
-    catalogue,
-    export::{exporter, variable},
+    Error, catalogue,
+    environment::{variable, version},
+    export::exporter,
     metrics, spans,
 };
 
@@ -35,26 +36,6 @@ const DEFAULT_FILTER: &str =
 
 /// `brewctl dev` sets this variable, because a person reads its output even in a file or a CI job.
 pub const PLAIN_LOGS: &str = "BREW_PLAIN_LOGS";
-
-/// Why logging, tracing or metrics cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The `OTEL_*` variables do not describe a valid exporter.
-    #[error("failed to create the OTLP exporter")]
-    Exporter(#[from] opentelemetry_otlp::ExporterBuildError),
-    /// The OTLP protocol is not supported.
-    #[error("OTEL_EXPORTER_OTLP_PROTOCOL={0} is neither `grpc` nor `http/protobuf`")]
-    Protocol(String),
-    /// The Prometheus exporter cannot be created.
-    #[error("metrics cannot be set up")]
-    Metrics(#[from] opentelemetry_sdk::error::OTelSdkError),
-    /// `RUST_LOG` cannot be parsed.
-    #[error("RUST_LOG is not a valid log filter")]
-    Filter(#[from] tracing_subscriber::filter::ParseError),
-    /// Logging was already initialized in this process.
-    #[error("logging is already initialized")]
-    Twice(#[from] tracing_subscriber::util::TryInitError),
-}
 
 /// Keeps tracing running. Call [`Guard::finish`] to flush the remaining spans.
 #[must_use = "spans that are not flushed are lost"]
@@ -96,7 +77,7 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
     let resource = resource(service);
     global::set_meter_provider(metrics::provider(resource.clone())?);
-    let build = [KeyValue::new("service", service), KeyValue::new("version", crate::version())];
+    let build = [KeyValue::new("service", service), KeyValue::new("version", version())];
     metrics::gauge(&catalogue::BUILD_INFO).record(1.0, &build);
 
     let provider = provider(resource)?;
@@ -209,7 +190,7 @@ fn brew_spans_only() -> Targets {
 fn resource(service: &'static str) -> Resource {
     let attributes = [
         KeyValue::new("service.namespace", "brew"),
-        KeyValue::new("service.version", crate::version()),
+        KeyValue::new("service.version", version()),
         KeyValue::new("service.instance.id", Uuid::new_v4().to_string()),
     ];
     // Later calls override earlier ones, so the `OTEL_*` variables take precedence over Brew's defaults.

@@ -4,6 +4,8 @@
 pub mod catalogue;
 mod compat;
 pub mod context;
+mod environment;
+mod error;
 mod event_type;
 mod export;
 mod init;
@@ -14,19 +16,16 @@ pub mod metrics;
 pub mod proxy;
 mod reason;
 mod repeats;
+pub mod response_body;
 pub mod rpc;
 mod send_span;
 pub mod spans;
 mod terminal;
 
-pub use init::{Error, Guard, flush_spans, init, init_traces, init_traces_to};
+pub use environment::version;
+pub use error::Error;
+pub use init::{Guard, flush_spans, init, init_traces, init_traces_to};
 pub use reason::Reason;
-
-/// Returns `BREW_VERSION`, which container images set, or else the crate version.
-#[must_use]
-pub fn version() -> String {
-    export::variable("BREW_VERSION").unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned())
-}
 
 /// Formats an error and all its causes on one line. A database error can quote a row, so log the error of a statement
 /// that handles events with `database::reason` instead.

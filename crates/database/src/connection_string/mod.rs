@@ -4,7 +4,7 @@
 //! It follows [libpq](https://www.postgresql.org/docs/current/libpq-connect.html), and also accepts the URL schemes and
 //! parameter names of Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
 
-pub(crate) mod schema;
+mod error;
 pub(crate) mod syntax;
 mod tls;
 
@@ -17,9 +17,15 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use tokio_postgres::config::TargetSessionAttrs;
 
 use ConnectionStringError::Malformed;
-use schema::{AS_WRITTEN, WantedSchema};
+pub use error::ConnectionStringError;
+
+use crate::schema::WantedSchema;
 
 const MAX_BYTES: usize = 64 * 1024;
+
+/// The parameter that keeps a JDBC `currentSchema` whole. Version 1.1.0 took that text as the name of one schema, so an
+/// outbox may be installed under it.
+pub(crate) const AS_WRITTEN: &str = "schema_as_written";
 
 /// The parameters that both sqlx and tokio-postgres accept.
 const COMMON: [&str; 8] =
@@ -53,26 +59,6 @@ const VARIABLES: [(&str, &str); 9] = [
     ("sslcert", "PGSSLCERT"),
     ("sslkey", "PGSSLKEY"),
 ];
-
-/// Why a connection string was refused.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConnectionStringError {
-    /// The string is malformed. The field completes the sentence "the database URL must ...".
-    #[error("the database URL must {0}")]
-    Malformed(&'static str),
-    /// The string has an unknown `sslmode`.
-    #[error("sslmode `{0}` must be one of disable, allow, prefer, require, verify-ca, verify-full")]
-    SslMode(String),
-    /// Only one of `sslcert` and `sslkey` is set.
-    #[error(
-        "sslcert and sslkey must be set together; the server's CA, which Prisma calls sslcert, goes in sslrootcert"
-    )]
-    ClientCertificate,
-    /// This environment variable would supply a parameter, but cannot be read.
-    #[error("{0} is not valid UTF-8")]
-    NotUtf8(&'static str),
-}
 
 /// A validated connection string. Parameters that the string lacks are taken from the `PG*` environment variables.
 #[derive(Clone, PartialEq, Eq)]
@@ -266,7 +252,7 @@ impl ConnectionString {
             "ssl-cert" => "sslcert",
             "ssl-key" => "sslkey",
             "currentSchema" => {
-                self.add("schema", schema::first_of_path(&value))?;
+                self.add("schema", syntax::first_of_path(&value))?;
                 if self.get("schema") == Some(&value) {
                     return Ok(());
                 }

@@ -79,6 +79,21 @@ fn host_and_port(server: &str) -> (&str, &str) {
     }
 }
 
+/// Returns the first schema of JDBC's `currentSchema`, which is a whole `search_path`.
+pub(super) fn first_of_path(path: &str) -> String {
+    let mut is_quoted = false;
+    let entries = path.split(|character| {
+        is_quoted ^= character == '"';
+        character == ',' && !is_quoted
+    });
+    let name = |entry: &str| match entry.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None if entry.contains('*') => entry.to_owned(),
+        None => entry.to_ascii_lowercase(),
+    };
+    entries.map(str::trim).map(name).find(|name| !["", "$user"].contains(&&**name)).unwrap_or_default()
+}
+
 pub(crate) struct Keyword<'a> {
     name: &'a str,
     value: String,

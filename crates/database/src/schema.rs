@@ -1,10 +1,6 @@
 //! The schema that a connection string names, and the check that a session has reached it.
 
-use super::ConnectionString;
-
-/// The parameter that keeps a JDBC `currentSchema` whole. Version 1.1.0 took that text as the name of one schema, so an
-/// outbox may be installed under it.
-pub(super) const AS_WRITTEN: &str = "schema_as_written";
+use crate::{ConnectionString, connection_string::AS_WRITTEN};
 
 /// The query whose two columns are the arguments of [`WantedSchema::is_reached`].
 pub const SCHEMA_STATE: &str = "select current_schema::text, current_setting('search_path')";
@@ -12,21 +8,6 @@ pub const SCHEMA_STATE: &str = "select current_schema::text, current_setting('se
 /// Completes the sentence "the connection must ...".
 pub const UNREACHED_SCHEMA: &str = "reach the schema that its URL names, but a pooler has ignored the search_path. \
     Connect to Postgres directly, or set the search_path of the role";
-
-/// Returns the first schema of JDBC's `currentSchema`, which is a whole `search_path`.
-pub(super) fn first_of_path(path: &str) -> String {
-    let mut is_quoted = false;
-    let entries = path.split(|character| {
-        is_quoted ^= character == '"';
-        character == ',' && !is_quoted
-    });
-    let name = |entry: &str| match entry.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        Some(quoted) => quoted.replace("\"\"", "\""),
-        None if entry.contains('*') => entry.to_owned(),
-        None => entry.to_ascii_lowercase(),
-    };
-    entries.map(str::trim).map(name).find(|name| !["", "$user"].contains(&&**name)).unwrap_or_default()
-}
 
 /// The schemas that a connection string can mean. The first one that exists holds Brew's tables. If none exists, the
 /// last one is created.
@@ -56,7 +37,7 @@ impl WantedSchema {
         url.get(AS_WRITTEN)
     }
 
-    pub(super) fn search_path(&self) -> String {
+    pub(crate) fn search_path(&self) -> String {
         self.0.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect::<Vec<_>>().join(",")
     }
 
