@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use database::internal::TracedStatement;
+use database::TracedStatement;
 use events::{OutboxId, topic};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, Statement};
 use serde_json::Value as Json;
-use telemetry::{context, internal::record_event_type, spans};
+use telemetry::{context, spans};
 use tracing::Span;
 use uuid::Uuid;
 
@@ -96,7 +96,7 @@ pub async fn append_with_spans(tx: &DatabaseTransaction, events: Vec<NewEvent>) 
         if spans::enabled() {
             let span =
                 spans::create(&event.topic, &event.aggregate_id, &event_id.to_string(), &event.headers);
-            record_event_type(&span, &event.event_type);
+            spans::record_event_type(&span, &event.event_type);
             event.headers.extend(context::of(&span));
             spans.push(span);
         }

@@ -63,9 +63,6 @@ pub fn drift_interval(outboxes: usize) -> Duration {
 
 /// Lists the drift of the outbox and the inbox in the search path, and of the outbox's bridges. Changes nothing, and
 /// skips the tables that this role may not read.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn drift(client: &Client) -> Result<Vec<Drift>, Error> {
     fail::fail_point!("drift-check", |_| Ok(Vec::new()));
     let applied = applied_migrations(client).await?;
@@ -151,7 +148,7 @@ impl Expected {
     /// Compares an installed part, and reports its first migration that the history lacks.
     async fn drift(&self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
         let mut found = self.compare(client, applied).await?;
-        // A history without the first migration is lost or unreadable, and tells nothing.
+        // A history without the first migration is lost or unreadable, and shows nothing.
         let migrations = self.migrations();
         if let Some(position @ 1..) = migrations.iter().position(|name| !applied.contains(name)) {
             found.push(Drift::new(

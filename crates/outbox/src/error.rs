@@ -1,6 +1,6 @@
 //! The error type of this crate.
 
-use crate::tls;
+use database::schema::UNREACHED_SCHEMA;
 
 /// An error from an outbox operation.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +39,15 @@ pub enum Error {
     /// The `sslrootcert` file contains no certificate.
     #[error("no certificate in {}, the sslrootcert of the URL", .0.display())]
     NoCertificate(std::path::PathBuf),
+    /// The URL's `password_file` or `password_command` has failed. A later attempt may succeed.
+    #[error("the database URL's password_file or password_command must supply a password")]
+    PasswordUnavailable,
+    /// The session would use another schema than the URL names, because a pooler has ignored it.
+    #[error("the connection must {UNREACHED_SCHEMA}")]
+    UnreachedSchema,
+    /// The outbox lacks a migration.
+    #[error("the outbox must be upgraded with `outbox-publisher migrate`")]
+    Outdated,
     /// An operator tried to redrive, skip or discard a row that is neither parked (set aside for an operator) nor
     /// waiting for a retry. The row is pending, is published or does not exist.
     #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
@@ -89,10 +98,9 @@ pub enum Error {
 
 impl Error {
     /// Whether the URL or the installation is invalid, so that a retry cannot help.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_operator(&self) -> bool {
-        matches!(self, Self::Invalid { field, .. } if *field != tls::PASSWORD_SOURCE)
+        matches!(self, Self::Invalid { .. } | Self::UnreachedSchema | Self::Outdated)
     }
 
     /// Whether the server has refused to continue the replication stream, or has sent an undecodable message.

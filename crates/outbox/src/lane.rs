@@ -40,18 +40,17 @@ pub fn lane_of(shard: i16) -> i16 {
 /// too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    pub(crate) ids: Vec<i64>,
+    ids: Vec<i64>,
     /// The earliest `created_at` of the rows, in Unix microseconds. `last_us` is the latest.
-    pub(crate) first_us: i64,
-    pub(crate) last_us: i64,
+    first_us: i64,
+    last_us: i64,
     /// The event id of each row in `ids`. Empty if a publisher older than version 1.1.0 wrote the record.
     #[serde(default)]
-    pub(crate) event_ids: Vec<Uuid>,
+    event_ids: Vec<Uuid>,
 }
 
 /// The result of [`Session::mark_progress`]: how many rows it marked, and how many progress records matched no row.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct CaughtUp {
     /// The number of rows marked.
     pub marked: u64,
@@ -74,9 +73,6 @@ impl Progress {
 
     /// Whether the outbox has none of the events that this record lists. In that case, another outbox sent the events,
     /// or their rows were pruned or were lost in a restore.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails.
     pub async fn is_foreign(&self, client: &Client) -> Result<bool, Error> {
         Ok(self.matching_rows(client).await?.is_empty())
     }
@@ -113,9 +109,6 @@ impl Session {
     /// Tries to take the lane's advisory lock, which lasts as long as the session. The lock's only purpose is to stop
     /// publishers from repeatedly fencing each other's Kafka producers. The lock does not work behind a pooler in
     /// transaction mode.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn try_lock_lane(&mut self, lane: i16) -> Result<bool, Error> {
         self.roll_back_claim().await?;
         // The idle timeout takes the lock from a frozen publisher. One statement sets it and takes the lock, because
@@ -130,9 +123,6 @@ impl Session {
 
     /// Returns the outbox's name, and the Kafka offset at which to resume reading the lane's progress records. The rows
     /// of all earlier records are already marked as published.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn lane(&mut self, lane: i16) -> Result<(String, i64), Error> {
         self.roll_back_claim().await?;
         let sql = "select outbox_source_name() as source, progress_offset from outbox_lane where lane = $1";
@@ -184,9 +174,6 @@ impl Claim<'_> {
 
     /// Stores `offset` in `outbox_lane`, as part of the claim's transaction. `offset` is the Kafka offset that follows
     /// the lane's newest progress record.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn record_progress(&self, lane: i16, offset: i64) -> Result<(), Error> {
         advance(&self.session.client, lane, offset).await
     }
@@ -199,7 +186,7 @@ async fn advance(client: &Client, lane: i16, offset: i64) -> Result<(), Error> {
     Ok(())
 }
 
-pub(crate) fn to_micros(at: OffsetDateTime) -> i64 {
+fn to_micros(at: OffsetDateTime) -> i64 {
     i64::try_from(at.unix_timestamp_nanos() / 1000).unwrap_or(i64::MAX)
 }
 

@@ -8,67 +8,39 @@
 
 #![allow(unexpected_cfgs, reason = "cargo fuzz sets `fuzzing`")]
 
-mod admin;
+pub mod admin;
 mod append;
 pub mod bridge;
-mod cdc;
+pub mod cdc;
 mod claim;
-mod compat;
-mod connection;
-mod connector;
-mod drift;
+pub mod connection;
+pub mod connector;
+pub mod drift;
 mod error;
-mod install;
-#[doc(hidden)]
-pub mod internal;
-mod lane;
-mod maintenance;
+pub mod install;
+pub mod lane;
+pub mod maintenance;
 mod pgoutput;
 mod quote;
-mod replicas;
+pub mod replicas;
 mod requeue_scan;
 mod session;
-#[doc(hidden)]
 pub mod shared;
 mod statements;
-mod timers;
+pub mod timers;
 mod tls;
-mod wake;
-mod wal;
+pub mod wake;
+pub mod wal;
 
-pub use admin::{
-    control::{enable_binary, pause},
-    explain::{Explanation, explain},
-    parked::{Action, Parked, RowSelector, decide, parked},
-    rename::rename,
-    republish::{Selection, republish, require_unambiguous_ids},
-    status::{Gauges, Status, denied_topics, gauges, has_pending_older_than, status},
-};
-pub use append::{NewEvent, append_already_locked};
-#[cfg(fuzzing)]
-pub use cdc::decode_pair;
-pub use cdc::{
-    Batch, CdcSetup, Change, Changes, Leader, Mark, Marks, Mode, PUBLICATION, SlotState, StartedStream,
-    StreamStart, StreamStatus, check_stream, effective_mode, is_streaming, mode, remove_stream, set_mode,
-    setup_stream,
-};
-pub use claim::{Blocked, Claim, PendingRow, Settlement};
-pub use compat::*;
-pub use connection::{connect_to, is_direct, options::SessionOptions};
-pub use database::Decider;
+pub use append::{Appended, NewEvent, append_already_locked, append_with_spans};
+pub use claim::{Blocked, Claim, PendingRow, Settlement, UNREADABLE};
+pub use connection::options::SessionOptions;
 pub use error::Error;
-pub use install::{
-    adopt, grant_roles_sql, hidden_tables, install, install_sql,
-    migrations::migrations,
-    missing_migrations,
-    repair::{check_fixed_rows, has_foreign_table, is_inbox_only},
-};
-pub use lane::{CaughtUp, LANES, Progress, lane_of};
-pub use maintenance::{MaintenanceOptions, MaintenanceReport, maintain_partitions};
-pub use replicas::{Replica, replicas};
+pub use install::migrations::migrations;
+pub use quote::shell_word;
 pub use requeue_scan::requeue_late_rows;
-pub use session::{Pending, Session};
-pub use wake::{Wake, WakeOptions, listen, notify, notify_queue_usage};
+pub use session::{Pending, ScanState, Session};
+pub use wake::signal::{Wake, WakeOptions};
 
 /// The number of shards. A shard is a group of aggregates that a publisher locks as a unit. The number must never
 /// change, because a change would put an aggregate's old and new rows in different shards. The rows could then be

@@ -1,6 +1,9 @@
 //! Quotes text for SQL scripts and for shell commands.
 
 /// Quotes `text` as a dollar-quoted SQL literal, with a tag that `text` does not contain.
+///
+/// Unlike `escape_literal`, this keeps nested scripts readable. The functions of installed bridges contain the result,
+/// so a change would make them all drift.
 pub(crate) fn quoted(text: &str) -> String {
     let mut tag = "$brew".to_owned();
     while text.contains(&tag) {
@@ -12,9 +15,6 @@ pub(crate) fn quoted(text: &str) -> String {
 /// Quotes `word` for a POSIX shell, if it needs quotes.
 #[must_use]
 pub fn shell_word(word: &str) -> String {
-    match word {
-        _ if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) => word.to_owned(),
-        _ if !word.contains(['"', '$', '`', '\\', '!']) => format!("\"{word}\""),
-        _ => format!("'{}'", word.replace('\'', r"'\''")),
-    }
+    // Quoting fails only on a NUL, which is allowed here.
+    shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default().into_owned()
 }

@@ -13,7 +13,6 @@ const IDLE_ALIVE_SECONDS: f64 = 75.0;
 
 /// A publisher replica that has recently updated its row in `outbox_replicas`.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Replica {
     /// A random id that the replica generates at each start.
     pub id: Uuid,
@@ -39,9 +38,6 @@ impl Replica {
 }
 
 /// The live replicas, ordered by id. Empty if the table is missing or this role may not read it.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
     if !is_available(client).await? {
         return Ok(Vec::new());
@@ -54,9 +50,6 @@ pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
 ///
 /// A publisher with many outboxes seldom updates its row in an idle one. Older rows therefore count too, as long as
 /// some publisher is connected to the database.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn observe_replicas(client: &Client) -> Result<Option<Vec<Replica>>, Error> {
     let sql = "
         select has_table_privilege(to_regclass('outbox_replicas'), 'select') is true as is_readable,
@@ -89,9 +82,6 @@ async fn seen_within(client: &Client, seconds: f64) -> Result<Vec<Replica>, Erro
 impl Session {
     /// Records that the replica `id` is alive, and has published `rows` rows since its previous call of this method.
     /// Returns the live [`replicas`].
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn announce(&mut self, id: Uuid, name: &str, rows: i64) -> Result<Vec<Replica>, Error> {
         self.roll_back_claim().await?;
         if is_available(&self.client).await? {
@@ -105,9 +95,6 @@ impl Session {
     }
 
     /// Removes the replica `id` from `outbox_replicas`, so that the other replicas take over its shards at once.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails.
     pub async fn withdraw(&mut self, id: Uuid) -> Result<(), Error> {
         self.roll_back_claim().await?;
         withdraw_replica(&self.client, id).await
@@ -115,9 +102,6 @@ impl Session {
 }
 
 /// Does the same as [`Session::announce`], on a plain connection.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn announce_replica(client: &mut Client, id: Uuid, name: &str, rows: i64) -> Result<(), Error> {
     if is_available(client).await? {
         let tx = database::session::begin(client).await?;
@@ -128,9 +112,6 @@ pub async fn announce_replica(client: &mut Client, id: Uuid, name: &str, rows: i
 }
 
 /// Removes the replica `id` from `outbox_replicas`.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn withdraw_replica(client: &Client, id: Uuid) -> Result<(), Error> {
     if is_available(client).await? {
         client.execute_typed("delete from outbox_replicas where id = $1", &[(&id, Type::UUID)]).await?;
@@ -138,8 +119,8 @@ pub async fn withdraw_replica(client: &Client, id: Uuid) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether `outbox_replicas` exists and this role may use it. The table is optional, because publishing must also work
-/// with the first release's schema and grants.
+/// Whether `outbox_replicas` exists and this role may use it. The table is optional, because publishing works
+/// without it.
 async fn is_available(client: &Client) -> Result<bool, Error> {
     let sql =
         "select bool_and(has_table_privilege(to_regclass('outbox_replicas'), privilege)) is true as available

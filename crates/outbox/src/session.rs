@@ -17,7 +17,6 @@ use crate::{
 
 /// The result of a [poll](Session::poll).
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Pending {
     /// The shards that may have rows to publish. Empty while the outbox is paused.
     pub shards: Vec<i16>,
@@ -51,6 +50,8 @@ impl Default for ScanState {
 }
 
 /// One connection with its prepared statements. Dropping it rolls back an open claim.
+///
+/// Drop the session after any of its methods, or a method of its claim, has failed.
 pub struct Session {
     pub(crate) client: Client,
     pub(crate) statements: Box<Statements>,
@@ -66,9 +67,6 @@ pub struct Session {
     /// outbox cannot hold up the others.
     pub(crate) is_shared: bool,
     pub(crate) scan: Box<ScanState>,
-    /// A lower bound on the ids of the pending rows, as of the last [`Self::pending_shards`] call. It is kept only for
-    /// the old method [`Self::oldest_pending`].
-    pub(crate) last_polled_id: Option<i64>,
 }
 
 impl Session {
@@ -81,13 +79,11 @@ impl Session {
     }
 
     /// Connects like [`Self::connect`], for a connection that several outboxes will use in turn.
-    #[doc(hidden)]
     pub async fn connect_shared(options: &SessionOptions) -> Result<Self, Error> {
         Self::prepare(shared::connect(options).await?, options, true).await
     }
 
     /// Starts a session on `client`, which must be connected to the URL of `options`.
-    #[doc(hidden)]
     pub async fn on(client: Client, options: &SessionOptions) -> Result<Self, Error> {
         Self::prepare(client, options, false).await
     }
@@ -123,14 +119,13 @@ impl Session {
             streamed: Some(false),
             is_shared,
             scan: Box::default(),
-            last_polled_id: None,
         };
         let ids = session.in_transaction(session.observe_ids()).await?;
         session.validate_watermarks(&ids).await?;
         Ok(session)
     }
 
-    #[doc(hidden)]
+    /// The session's connection.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
@@ -138,7 +133,6 @@ impl Session {
 
     /// Replaces the session's `ScanState` when the connection moves to another outbox, and returns the previous state.
     /// Returns `None` if a claim is still open, in which case the session must be dropped.
-    #[doc(hidden)]
     pub fn replace_scan_state(&mut self, state: Box<ScanState>) -> Option<Box<ScanState>> {
         let previous = std::mem::replace(&mut self.scan, state);
         (!self.in_claim).then_some(previous)
@@ -146,22 +140,26 @@ impl Session {
 
     /// Returns the state of the id sequence if the last poll found the outbox quiet. Quiet means that no row is
     /// pending, and that no new row can appear until the sequence changes.
-    #[doc(hidden)]
     #[must_use]
     pub fn quiet_at(&self) -> Option<Sequence> {
         self.scan.watermarks.quiet_at
     }
 
+    /// The id above which a fetch looks for the pending rows of `shard`.
+    #[must_use]
+    pub fn watermark(&self, shard: i16) -> i64 {
+        self.scan.watermarks.of(&[shard])
+    }
+
     /// Restricts the session to the shards that are assigned to the replication stream. Only the CDC
-    /// [`Leader`](crate::Leader) may use such a session.
+    /// [`Leader`](crate::cdc::Leader) may use such a session.
     #[must_use]
     pub fn of_stream(mut self) -> Self {
         self.streamed = Some(true);
         self
     }
 
-    /// Makes the session claim the shards of an outbox in connector mode.
-    #[doc(hidden)]
+    /// Restricts the session to the shards of an outbox in connector mode.
     #[must_use]
     pub fn of_connector(mut self) -> Self {
         self.streamed = None;
@@ -169,9 +167,6 @@ impl Session {
     }
 
     /// Finds the shards that have pending rows or a retry that is due, without locking them.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn poll(&mut self) -> Result<Pending, Error> {
         self.roll_back_claim().await?;
         loop {
@@ -197,9 +192,6 @@ impl Session {
     }
 
     /// Stores the lowest of this session's shard watermarks, so that other sessions can start from it.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn save_watermark(&mut self) -> Result<(), Error> {
         self.roll_back_claim().await?;
         let (watermark, generation) = (self.scan.watermarks.of_all(), self.scan.watermarks.generation);
@@ -209,9 +201,6 @@ impl Session {
     }
 
     /// Whether a rejected row has a retry scheduled. A poll reports that row's shard only when the retry is due.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn has_scheduled_retries(&self) -> Result<bool, Error> {
         Ok(self.statements.has_scheduled_retries.row(&self.client, &[]).await?.try_get("exists")?)
     }

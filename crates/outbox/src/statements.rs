@@ -2,7 +2,7 @@
 
 use std::{pin::pin, sync::LazyLock};
 
-use database::internal::with_incarnation;
+use database::with_incarnation;
 use futures::TryStreamExt;
 use tokio_postgres::{
     Client, Error, Row, Statement,

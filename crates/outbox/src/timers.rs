@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use database::Decider;
-use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Type};
+use tokio_postgres::{Client, SimpleQueryMessage, error::SqlState, types::Type};
 
 use crate::{Error, quote::quoted, shared::Sequence};
 
@@ -28,26 +28,16 @@ pub struct Outlook {
     pub sequence: Sequence,
 }
 
-/// An outbox of an earlier release has no timers.
-fn none_before_migration(result: Result<Vec<Row>, tokio_postgres::Error>) -> Result<Vec<Row>, Error> {
-    match result {
-        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
-        rows => Ok(rows?),
-    }
-}
-
 /// Reads two index entries.
 pub async fn outlook(client: &Client) -> Result<Outlook, Error> {
-    let result = client.query_typed(OUTLOOK, &[]).await;
-    // Grants that were written for an earlier release suffice until the first timer is scheduled.
+    let result = client.query_typed_one(OUTLOOK, &[]).await;
+    // A publisher needs no privilege on the timers until the first timer is scheduled.
     if result.as_ref().is_err_and(|error| error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
         && client.query_typed_one(IS_UNUSED, &[]).await?.try_get(0)?
     {
         return Ok(Outlook::default());
     }
-    let Some(row) = none_before_migration(result)?.pop() else {
-        return Ok(Outlook::default());
-    };
+    let row = result?;
     let duration = |seconds: Option<f64>| Duration::try_from_secs_f64(seconds?).ok();
     Ok(Outlook {
         lateness: duration(row.try_get("lateness")?),
@@ -133,9 +123,9 @@ pub async fn list(client: &Client, only: &str, limit: u16) -> Result<Vec<Timer>,
             sql,
             &[(&only, Type::TEXT), (&i64::from(limit), Type::INT8), (&overdue_after, Type::FLOAT8)],
         )
-        .await;
+        .await?;
     let mut timers = Vec::new();
-    for row in none_before_migration(rows)? {
+    for row in rows {
         timers.push(Timer {
             key: row.try_get("key")?,
             due_at: row.try_get("shown_at")?,

@@ -15,9 +15,6 @@ use tokio_postgres::{
 
 use crate::Error;
 
-/// The `field` of the one [`Error::Invalid`] that can pass by itself. A new variant would break users' `match`es.
-pub(crate) const PASSWORD_SOURCE: &str = "the database URL's password_file or password_command";
-
 /// Parses `url`. The TLS settings are returned separately, because the tokio-postgres configuration has no CA file and
 /// no verification mode. The configuration has the current password, so use it for one connection only.
 pub(crate) async fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
@@ -31,8 +28,7 @@ pub(crate) async fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
     let mut config = parsed.tokio_postgres().map_err(refused)?;
     if let Some(mut password) = parsed.rotating_password() {
         // The cause of a failure has already been logged.
-        let unreadable = |_| Error::Invalid { field: PASSWORD_SOURCE, rule: "supply a password" };
-        config.password(password.secret().await.map_err(unreadable)?.expose_secret());
+        config.password(password.secret().await.map_err(|_| Error::PasswordUnavailable)?.expose_secret());
     }
     let tls = TlsConfig {
         mode: match parsed.get("sslmode") {

@@ -1,15 +1,15 @@
 //! A wake-up notifies publishers of a commit, so that they need not wait for their next poll. A wake-up carries no
 //! data, so losing one only delays publishing until the next poll.
 
+pub(crate) mod signal;
+
 use std::{convert::Infallible, time::Duration};
 
 use sea_orm::{ConnectionTrait, DatabaseConnection};
-use serde::Deserialize;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, SessionOptions,
+    Error, SessionOptions, Wake,
     connection::{self, Primary},
 };
 
@@ -21,37 +21,6 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The listener sends an empty query this often, because only a request reveals that its connection is lost.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-
-/// How a writer wakes publishers.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WakeOptions {
-    /// Whether publishers in other processes are woken after a commit.
-    pub notify: bool,
-}
-
-/// Signals a commit to all [subscribers](Self::subscribe) in this process.
-#[derive(Debug, Clone)]
-pub struct Wake(watch::Sender<()>);
-
-impl Default for Wake {
-    fn default() -> Self {
-        Self(watch::Sender::new(()))
-    }
-}
-
-impl Wake {
-    /// Wakes the subscribers without blocking. Call it after the commit, never inside the transaction.
-    pub fn wake(&self) {
-        self.0.send_replace(());
-    }
-
-    /// Returns a receiver for all later wake-ups. Wake-ups that arrive while the receiver is busy are merged into one.
-    #[must_use]
-    pub fn subscribe(&self) -> watch::Receiver<()> {
-        self.0.subscribe()
-    }
-}
 
 /// Forwards this process's wake-ups to publishers in other processes. Runs until `shutdown` is cancelled. The first
 /// NOTIFY is sent at once, and further ones at most every ten milliseconds. Each NOTIFY runs in its own transaction.
@@ -86,7 +55,9 @@ pub async fn notify(
 /// # Errors
 /// Returns an error if the connection fails.
 pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> {
-    let (client, receive) = Primary::for_session(options, connection::RELAY).open(wake.clone()).await?;
+    let notified = wake.clone();
+    let (client, receive) =
+        Primary::for_session(options, connection::RELAY).open(move || notified.wake()).await?;
     let subscribe = async {
         if !connection::configure_session(&client, &format!("listen {CHANNEL}")).await? {
             tracing::warn!(
@@ -106,9 +77,6 @@ pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> 
 }
 
 /// The used fraction of the server's NOTIFY queue, from 0 to 1.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn notify_queue_usage(client: &tokio_postgres::Client) -> Result<f64, Error> {
     Ok(client.query_typed_one("select pg_notification_queue_usage()", &[]).await?.try_get(0)?)
 }

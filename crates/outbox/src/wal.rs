@@ -63,6 +63,7 @@ pub struct Transaction {
 
 /// Converts pgoutput's messages to rows.
 pub trait Decoder {
+    /// A decoded row.
     type Row;
 
     /// The size limit of a batch, which keeps large rows from exhausting memory.
@@ -75,11 +76,15 @@ pub trait Decoder {
     fn insert(&self, data: Bytes, transaction: Transaction) -> Result<Option<Self::Row>, Error>;
 }
 
-/// Rows in commit order. [`crate::Batch`] describes the fields.
-#[allow(missing_docs, reason = "see above")]
+/// Rows that were read from the replication stream.
+#[derive(Debug)]
 pub struct WalBatch<R> {
+    /// The rows to send, in commit order.
     pub rows: Vec<R>,
+    /// Every row committed up to this LSN is in this batch or an earlier one. `None` if the whole batch comes from the
+    /// middle of a large transaction.
     pub upto: Option<u64>,
+    /// The commit time of the batch's last complete transaction.
     pub committed_at: Option<OffsetDateTime>,
 }
 
@@ -148,10 +153,10 @@ impl<D: Decoder + Default> WalReader<D> {
         }
     }
 
-    /// See [`crate::Changes::next`].
+    /// See [`crate::cdc::Changes::next`].
     pub async fn next(&mut self, max_rows: usize, linger: Duration) -> Result<WalBatch<D::Row>, Error> {
         if self.batch.rows.is_empty() && self.batch.upto.is_none() {
-            // The rows before an error come first, because the next stream may fail at the same place.
+            // Return the rows that precede an error first, because the next stream may fail at the same place.
             if let Some(error) = self.failure.take() {
                 return Err(error);
             }

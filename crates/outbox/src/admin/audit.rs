@@ -3,7 +3,18 @@
 use database::Decider;
 use tokio_postgres::{Client, Transaction};
 
-use crate::{Error, Parked};
+use crate::Error;
+
+/// What a decision concerns.
+pub(crate) enum Subject<'a> {
+    Outbox,
+    Row {
+        id: i64,
+        aggregate_id: &'a str,
+    },
+    /// The whole outbox, with a description of the change.
+    Detail(&'a str),
+}
 
 /// Runs the statement `update`. If it changes a row, records `action` in `outbox_decisions` and returns true.
 pub(crate) async fn audited_update(
@@ -15,22 +26,26 @@ pub(crate) async fn audited_update(
     let tx = database::session::begin(client).await?;
     let changed = tx.execute(update, &[]).await? > 0;
     if changed {
-        record_decision(&tx, action, None, decider).await?;
+        record_decision(&tx, action, Subject::Outbox, decider).await?;
     }
     tx.commit().await?;
     Ok(changed)
 }
 
-/// Records `action` in `tx`. `row` is `None` if the action concerns the whole outbox.
+/// Records `action` in `tx`.
 pub(crate) async fn record_decision(
     tx: &Transaction<'_>,
     action: &str,
-    row: Option<&Parked>,
+    subject: Subject<'_>,
     decider: Decider<'_>,
 ) -> Result<(), Error> {
-    let (id, aggregate) = (row.map(|row| row.outbox_id), row.map(|row| row.aggregate_id.as_str()));
-    let sql = "insert into outbox_decisions (action, outbox_id, aggregate_id, by_whom, why)
-               values ($1, $2, $3, $4, $5)";
-    tx.execute(sql, &[&action, &id, &aggregate, &decider.who, &decider.why]).await?;
+    let (id, aggregate_id, detail) = match subject {
+        Subject::Outbox => (None, None, None),
+        Subject::Row { id, aggregate_id } => (Some(id), Some(aggregate_id), None),
+        Subject::Detail(detail) => (None, None, Some(detail)),
+    };
+    let sql = "insert into outbox_decisions (action, outbox_id, aggregate_id, detail, by_whom, why)
+               values ($1, $2, $3, $4, $5, $6)";
+    tx.execute(sql, &[&action, &id, &aggregate_id, &detail, &decider.who, &decider.why]).await?;
     Ok(())
 }

@@ -3,7 +3,8 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use crate::{Error, Selection, connector::is_spill};
+use super::Selection;
+use crate::{Error, connector::is_spill};
 
 /// The newest row of one topic and aggregate.
 pub struct Newest {

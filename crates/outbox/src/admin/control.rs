@@ -3,14 +3,11 @@
 use database::Decider;
 use tokio_postgres::Client;
 
-use super::audit::{audited_update, record_decision};
+use super::audit::{Subject, audited_update, record_decision};
 use crate::Error;
 
 /// Pauses or resumes publishing. Publishers finish their current batches, and notice the change at their next poll.
 /// Returns false if the outbox was already in that state.
-///
-/// # Errors
-/// Returns an error if a statement fails.
 pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> Result<bool, Error> {
     let tx = database::session::begin(client).await?;
     let update = "
@@ -20,7 +17,7 @@ pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> R
          where (paused_at is not null) <> $1";
     let changed = tx.execute(update, &[&paused, &decider.who, &decider.why]).await? > 0;
     if changed {
-        record_decision(&tx, if paused { "pause" } else { "resume" }, None, decider).await?;
+        record_decision(&tx, if paused { "pause" } else { "resume" }, Subject::Outbox, decider).await?;
     }
     tx.commit().await?;
     Ok(changed)
@@ -28,9 +25,6 @@ pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> R
 
 /// Allows writers to append binary payloads and tombstones. First upgrade every publisher to a version that supports
 /// them. Returns false if they were already allowed.
-///
-/// # Errors
-/// Returns an error if a statement fails.
 pub async fn enable_binary(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
     let enable = "update outbox_control set binary_payloads = true where not binary_payloads";
     audited_update(client, enable, "enable-binary", decider).await

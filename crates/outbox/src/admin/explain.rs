@@ -37,9 +37,6 @@ pub struct Explanation {
 }
 
 /// Explains row `outbox_id`. Returns `None` if the row does not exist or was pruned.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Explanation>, Error> {
     let sql = include_str!("../../sql/explain_row.sql");
     let Some(row) = client.query_opt(sql, &[&outbox_id]).await? else { return Ok(None) };

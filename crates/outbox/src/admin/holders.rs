@@ -1,6 +1,6 @@
 //! Names the open transactions that hold up an outbox. The queries need no access to other roles' statistics.
 
-use database::internal::{Holder, LOCK_HOLDERS};
+use database::holders::{Holder, LOCK_HOLDERS};
 use tokio_postgres::{Client, Error as DbError, Row, types::Type};
 
 use crate::Error;

@@ -6,7 +6,7 @@ use database::Decider;
 use time::OffsetDateTime;
 use tokio_postgres::{Client, Row, Transaction};
 
-use super::audit::record_decision;
+use super::audit::{Subject, record_decision};
 use crate::{Error, claim::RowKey, requeue_scan::requeue};
 
 const PARKED: &str = include_str!("../../sql/parked.sql");
@@ -109,9 +109,6 @@ impl RejectedRow {
 }
 
 /// Lists the rows that cannot be sent, oldest first. Starts above the id `after`, and returns up to `limit` rows.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn parked(client: &Client, after: i64, limit: i64) -> Result<Vec<Parked>, Error> {
     let rows = client.query(PARKED, &[&after.saturating_add(1), &i64::MAX, &limit]).await?;
     rows.iter().map(|row| Ok(RejectedRow::from_row(row)?.summary)).collect()
@@ -198,7 +195,8 @@ async fn apply(
     let increment_epoch = "update outbox_shard set epoch = epoch + 1
                             where shard = (select shard from outbox where id = $1 and created_at = $2)";
     tx.execute(increment_epoch, &[&key.id, &key.created_at]).await?;
-    record_decision(&tx, action.as_str(), Some(&summary), Decider { why: &why, ..decider }).await?;
+    let subject = Subject::Row { id: summary.outbox_id, aggregate_id: &summary.aggregate_id };
+    record_decision(&tx, action.as_str(), subject, Decider { why: &why, ..decider }).await?;
     if dry_run {
         tx.rollback().await?
     } else {

@@ -3,7 +3,11 @@
 use database::Decider;
 use tokio_postgres::Client;
 
-use crate::{Error, LANES, lane::LOCK_KEY};
+use super::audit::{Subject, record_decision};
+use crate::{
+    Error,
+    lane::{LANES, LOCK_KEY},
+};
 
 /// Renames the outbox, and returns its previous name. New rows carry the new name in their `outbox-source` header.
 /// Existing rows keep the old name, because the name is part of an event's identity. With exactly-once delivery, the
@@ -33,8 +37,7 @@ pub async fn rename(client: &mut Client, name: &str, decider: Decider<'_>) -> Re
     }
     tx.batch_execute("set local lock_timeout = '2s'; update outbox_lane set progress_offset = 0").await?;
     tx.execute("select outbox_set_source($1)", &[&name]).await?;
-    let record = "insert into outbox_decisions (action, by_whom, why, detail) values ('rename', $1, $2, $3)";
-    tx.execute(record, &[&decider.who, &decider.why, &format!("{previous} to {name}")]).await?;
+    record_decision(&tx, "rename", Subject::Detail(&format!("{previous} to {name}")), decider).await?;
     tx.commit().await?;
     Ok(previous)
 }

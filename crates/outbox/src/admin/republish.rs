@@ -9,7 +9,6 @@ use crate::{Error, maintenance::require_all_rows};
 
 /// Which published rows to send again. A row must match every field that is set.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Selection {
     /// The rows of this topic.
     pub topic: Option<String>,

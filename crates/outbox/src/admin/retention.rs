@@ -13,7 +13,7 @@ pub struct Retained {
     pub notifications: Option<String>,
 }
 
-/// Reads what the server retains.
+/// Checks the lag of this database's replication slots, and the usage of the NOTIFY queue.
 pub async fn retained(client: &Client) -> Result<Retained, Error> {
     let row = client.query_typed_one(include_str!("../../sql/retained.sql"), &[]).await?;
     Ok(Retained { wal: row.try_get("wal")?, notifications: row.try_get("notifications")? })

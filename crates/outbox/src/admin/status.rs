@@ -43,9 +43,6 @@ pub struct Gauges {
 }
 
 /// Reads the gauges. The cost does not grow with the number of published rows.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
     // Carry the session's lock timeout into the transaction, because a connection shared among outboxes needs it.
     let lock_timeout: String = client.query_typed_one("show lock_timeout", &[]).await?.try_get(0)?;
@@ -65,10 +62,7 @@ pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
     })
 }
 
-/// Names who has paused the outbox, and why. Returns `None` if it is not paused.
-///
-/// # Errors
-/// Returns an error if the query fails.
+/// Describes the outbox's pause, with its author and reason. Returns `None` if it is not paused.
 pub async fn pause_reason(client: &Client) -> Result<Option<String>, Error> {
     let sql =
         "select paused_by, coalesce(paused_why, '') as why from outbox_control where paused_at is not null";
@@ -87,9 +81,6 @@ pub fn describe_pause(who: &str, why: &str) -> String {
 }
 
 /// Counts the rows by state.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn status(client: &Client) -> Result<Status, Error> {
     let row = client.query_one(include_str!("../../sql/status.sql"), &[]).await?;
     Ok(Status {
@@ -102,9 +93,6 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
 }
 
 /// Whether a row that is older than `age` still waits for a publisher. Parked rows do not count.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> Result<bool, DbErr> {
     let tx = database::session::begin_on_pool(db).await?;
     tx.execute_unprepared(include_str!("../../sql/plan_settings.sql")).await?;
@@ -114,15 +102,4 @@ pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> R
         .await?;
     tx.commit().await?;
     Ok(found.is_some())
-}
-
-/// Returns up to 20 topics whose rows are being retried because the broker's ACLs deny writing to them.
-///
-/// # Errors
-/// Returns an error if a query fails.
-pub async fn denied_topics(client: &Client) -> Result<Vec<String>, Error> {
-    let mut waiting = super::kafka_problems::waiting_topics(client).await?;
-    waiting.retain(|waiting| waiting.cause.kafka_error().is_denial());
-    waiting.dedup_by(|one, other| one.topic == other.topic);
-    Ok(waiting.into_iter().map(|waiting| waiting.topic).collect())
 }

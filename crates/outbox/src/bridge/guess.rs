@@ -16,7 +16,7 @@ pub struct Guess {
 }
 
 impl Guess {
-    /// Corrects the guess for what a text column holds. It never casts to JSON, which could fail a writer.
+    /// Adapts the guess to a text column's values. It never casts to JSON, which could fail a writer.
     async fn follow_rows(&mut self, client: &mut Client) -> Result<(), Error> {
         let review = Review::of(client, &self.table, &self.payload, "true").await?;
         match review.text(client, &self.table).await? {
@@ -42,23 +42,16 @@ impl Guess {
 
 /// Returns a guess for each table that looks like an outbox.
 pub async fn guesses(client: &mut Client) -> Result<Vec<Guess>, Error> {
-    let mut guesses = from_catalogs(client).await?;
-    for guess in &mut guesses {
+    let mut guesses = Vec::new();
+    for row in client.query_typed(include_str!("../../sql/bridge/suggest.sql"), &[]).await? {
+        let mut guess = Guess {
+            arguments: row.try_get("arguments")?,
+            unused_columns: row.try_get("unused_columns")?,
+            table: row.try_get("source")?,
+            payload: row.try_get("payload")?,
+        };
         guess.follow_rows(client).await?;
+        guesses.push(guess);
     }
     Ok(guesses)
-}
-
-pub(super) async fn from_catalogs(client: &Client) -> Result<Vec<Guess>, Error> {
-    let rows = client.query_typed(include_str!("../../sql/bridge/suggest.sql"), &[]).await?;
-    rows.iter()
-        .map(|row| {
-            Ok(Guess {
-                arguments: row.try_get("arguments")?,
-                unused_columns: row.try_get("unused_columns")?,
-                table: row.try_get("source")?,
-                payload: row.try_get("payload")?,
-            })
-        })
-        .collect()
 }

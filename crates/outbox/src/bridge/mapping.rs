@@ -9,7 +9,6 @@ pub(super) const READS_CLOCK: &str = "depends on the current time, but the trigg
 /// SQL expressions over the columns of a source table. Functions and types outside `pg_catalog` must be
 /// schema-qualified.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
 pub struct Mapping {
     /// The record's key, which is the aggregate id.
     pub key: String,

@@ -15,10 +15,10 @@
 //! repaired.
 
 mod definition;
-pub(crate) mod guess;
+mod guess;
 mod mapping;
-pub(crate) mod repair;
-pub(crate) mod review;
+mod repair;
+mod review;
 mod script;
 mod status;
 
@@ -30,10 +30,16 @@ use database::{
 };
 use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Type};
 
+pub use guess::{Guess, guesses};
 pub use mapping::Mapping;
-pub use status::{Status, bridges, suggestions};
+pub use repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges};
+pub use review::{Remarks, review_mapping};
+pub use status::{Status, bridges};
 
-use crate::{install::retry_on_locks, install_sql, quote::quoted};
+use crate::{
+    install::{has_foreign_table, install_sql, retry_on_locks},
+    quote::quoted,
+};
 use definition::{Definition, Payload};
 use mapping::READS_CLOCK;
 use review::sends_object_id;
@@ -58,7 +64,6 @@ const SHORT_TIMEOUTS: &str = "set local lock_timeout = '500ms'; set local statem
 
 /// The reason why a bridge could not be created, checked or removed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The table, the mapping or the login is unsuitable. The message says which command-line flag to correct.
     #[error("{0}")]
@@ -92,7 +97,6 @@ pub struct Bridge {
 
 /// The record that a bridge would produce for one source row.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct Sample {
     /// The record's topic.
     pub topic: String,
@@ -106,7 +110,6 @@ pub struct Sample {
 
 /// The result of [`Bridge::install`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Installed {
     /// The number of pending rows that were copied before the source table was locked.
     pub copied: i64,
@@ -119,7 +122,7 @@ pub struct Installed {
 
 impl Bridge {
     /// Finds the source table named `table`. `migrations` and `schema` describe the outbox, as for
-    /// [`install`](crate::install()).
+    /// [`install`](crate::install::install).
     ///
     /// # Errors
     /// Returns an error if the name does not identify exactly one table, if this login does not own the table, or if a
@@ -150,7 +153,7 @@ impl Bridge {
         if let Some(other) = bridged_to.filter(|other| *other != home) {
             return Err(refuse(format!("it is already bridged to the outbox in the schema {other}")));
         }
-        if crate::has_foreign_table(client).await? {
+        if has_foreign_table(client).await? {
             return Err(refuse(
                 "Brew's outbox needs its own schema; add ?schema=brew to the database URL".into(),
             ));

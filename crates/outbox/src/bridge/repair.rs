@@ -20,7 +20,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct RepairedBridge {
     /// The source table's quoted name, with its schema.
     pub table: String,
-    /// What was wrong.
+    /// The problem that needed the repair.
     pub problem: String,
     /// The repair fails if, for example, the login is not a member of the table's owner.
     pub result: Result<Installed, Error>,

@@ -96,9 +96,6 @@ pub struct Remarks {
 }
 
 /// Compares `mapping` with the defaults and the rows of `table`, which is a quoted name with its schema.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn review_mapping(
     client: &mut Client,
     table: &str,

@@ -1,5 +1,4 @@
-//! Lists an outbox's bridges, and compares each one with what its stored mapping generates. Also finds the tables that
-//! could be bridged.
+//! Lists an outbox's bridges, and compares each one with the functions that its stored mapping generates.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -51,7 +50,6 @@ struct InstalledFunction {
 
 /// The state of one bridge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Status {
     /// The source table's quoted name, with its schema.
     pub table: String,
@@ -94,9 +92,6 @@ pub(super) struct Found {
 
 /// Lists the bridges of the outbox, and checks each one's functions, trigger, privileges and columns. Never reads
 /// a source table.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn bridges(client: &Client) -> Result<Vec<Status>, Error> {
     let all = list(client).await?;
     let mut statuses = Vec::new();
@@ -342,7 +337,7 @@ pub(super) fn repair_command(table: &str) -> String {
     format!("outbox-publisher bridge --table {} --repair", shell_word(table))
 }
 
-/// Counts the pending rows of the source table of the bridge `function`, up to 10,000. A `timeout` of zero is no limit.
+/// Counts the pending rows of the source table of the bridge `function`, up to 10,000. Zero disables the `timeout`.
 pub(super) async fn count_pending(
     client: &mut Client,
     function: &str,
@@ -361,12 +356,4 @@ pub(super) async fn count_pending(
     let pending = tx.query_typed_one(&count, &[]).await?.try_get(0)?;
     tx.rollback().await?;
     Ok(pending)
-}
-
-/// Guesses the arguments of `outbox-publisher bridge` for each table that looks like an application's outbox.
-///
-/// # Errors
-/// Returns an error if a query fails.
-pub async fn suggestions(client: &Client) -> Result<Vec<Vec<String>>, Error> {
-    Ok(super::guess::from_catalogs(client).await?.into_iter().map(|guess| guess.arguments).collect())
 }

@@ -4,7 +4,6 @@ use std::{collections::HashMap, convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use pgwire_replication::{Lsn, PgWireError, ReplicationConfig};
-use time::OffsetDateTime;
 
 use super::{
     PUBLICATION,
@@ -22,18 +21,6 @@ const BUFFER_MESSAGES: usize = 128;
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// How often the confirmed LSN is reported to the server.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Rows that were read from the replication stream, in commit order.
-#[derive(Debug, Default)]
-pub struct Batch {
-    /// The rows to send.
-    pub rows: Vec<Change>,
-    /// Every row committed up to this LSN is in this batch or an earlier one. `None` if the whole batch comes from the
-    /// middle of a large transaction.
-    pub upto: Option<u64>,
-    /// The commit time of the batch's last complete transaction.
-    pub committed_at: Option<OffsetDateTime>,
-}
 
 /// An open replication stream. The server retains the WAL after the [confirmed](Self::confirm) LSN.
 pub struct Changes {
@@ -88,9 +75,8 @@ impl Changes {
     /// # Errors
     /// Returns an error if the stream has ended or a message cannot be decoded. No row is lost, because the next stream
     /// starts at the confirmed LSN.
-    pub async fn next(&mut self, max_rows: usize, linger: Duration) -> Result<Batch, Error> {
-        let WalBatch { rows, upto, committed_at } = self.reader.next(max_rows, linger).await?;
-        Ok(Batch { rows, upto, committed_at })
+    pub async fn next(&mut self, max_rows: usize, linger: Duration) -> Result<WalBatch<Change>, Error> {
+        self.reader.next(max_rows, linger).await
     }
 
     /// Receives up to `max_rows` rows in advance, for the batch that [`Self::next`] will return. The future never

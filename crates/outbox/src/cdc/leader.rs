@@ -14,7 +14,7 @@ use super::{
 use crate::{
     Error, SessionOptions,
     claim::RowKey,
-    connection::{RELAY, configure_session, connect_undriven, drive, limit_silence},
+    connection::{configure_session, connect_as_leader},
 };
 
 /// Where a new replication stream starts.
@@ -77,12 +77,9 @@ impl Leader {
     /// [`SessionOptions::idle_in_transaction_timeout`], so a frozen leader loses the lock.
     ///
     /// # Errors
-    /// Returns the same errors as [`connect`](crate::connect).
+    /// Returns the same errors as [`connect_for_relay`](crate::connection::connect_for_relay).
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
-        let (client, connection) = connect_undriven(options, RELAY).await?;
-        let mut driver = JoinSet::new();
-        driver.spawn(drive(connection));
-        limit_silence(&client, options.idle_in_transaction_timeout).await?;
+        let (client, driver) = connect_as_leader(options).await?;
         // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. No event is
         // lost in that case. If the next leader cannot resume the replication stream, it first publishes the table's
         // pending rows.
@@ -100,9 +97,6 @@ impl Leader {
     /// Tries to take the CDC leader lock, which lasts as long as the session. Do not call this again after it has
     /// returned true, because Postgres would grant the advisory lock a second time, and one unlock would no longer
     /// release it.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn try_acquire(&self) -> Result<bool, Error> {
         let lock = "select pg_try_advisory_lock(hashtext('brew_outbox_stream'), 0)";
         Ok(self.client.query_one(lock, &[]).await?.try_get(0)?)
@@ -110,17 +104,11 @@ impl Leader {
 
     /// Returns the mode in which this session's login role can publish the outbox. If CDC is requested but one of its
     /// prerequisites is not met, returns polling together with the reason.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails.
     pub async fn effective_mode(&self) -> Result<(Mode, Option<Error>), Error> {
         effective_mode(&self.client).await
     }
 
     /// Queries the outbox's current [`StreamStatus`].
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn status(&self) -> Result<StreamStatus, Error> {
         let row = self.client.query_one(include_str!("../../sql/cdc/status.sql"), &[]).await?;
         Ok(StreamStatus {
@@ -183,9 +171,6 @@ impl Leader {
 
     /// Whether the Postgres publication was altered since [`Self::start_stream`]. If so, the replication stream may
     /// have omitted rows.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn publication_changed(&self) -> Result<bool, Error> {
         let Some((query, version)) = &self.publication else { return Ok(false) };
         Ok(self.client.query_one(query, &[]).await?.try_get::<_, &str>(0)? != version)
@@ -194,9 +179,6 @@ impl Leader {
     /// Advances the slot to the end of the WAL without publishing anything. Call it after closing the replication
     /// stream. No row is lost. The slot is then ahead of `outbox_stream.marked_lsn`, so the next stream cannot resume
     /// at that LSN. The leader therefore starts by publishing the table's pending rows.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails.
     pub async fn advance_slot(&self) -> Result<(), Error> {
         let slot_name = check_stream(&self.client).await?.slot_name;
         let release =
@@ -208,9 +190,6 @@ impl Leader {
 
     /// Waits for polling publishers to release their shard locks, and then assigns all shards to CDC. Also clears
     /// `outbox_stream.marked_lsn`, so that the next replication stream starts by publishing the table's pending rows.
-    ///
-    /// # Errors
-    /// Returns an error if a statement fails.
     pub async fn take_shards(&mut self) -> Result<(), Error> {
         let tx = database::session::begin(&mut self.client).await?;
         tx.batch_execute(
@@ -223,9 +202,6 @@ impl Leader {
     }
 
     /// Returns the last value of the id sequence, or the highest id in the table if that is greater.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn highest_id(&self) -> Result<i64, Error> {
         let sql = "select greatest(last_value, (select max(id) from outbox)) from outbox_id_seq";
         Ok(self.client.query_one(sql, &[]).await?.try_get(0)?)
@@ -233,18 +209,12 @@ impl Leader {
 
     /// Whether the table has a pending row with an id up to `id`. Also true if any row is requeued (listed in
     /// `outbox_recalled`).
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn has_pending_up_to(&self, id: i64) -> Result<bool, Error> {
         let sql = include_str!("../../sql/cdc/has_pending_up_to.sql");
         Ok(self.client.query_one(sql, &[&id]).await?.try_get(0)?)
     }
 
     /// Returns the ids of the aggregates whose events wait behind a rejected row.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn blocked(&self) -> Result<HashSet<String>, Error> {
         let rows = self.client.query("select aggregate_id from outbox_blocked", &[]).await?;
         rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
@@ -255,9 +225,6 @@ impl Leader {
     ///
     /// `marked`, if given, is stored as `outbox_stream.marked_lsn`. Every row that was committed up to that LSN must be
     /// marked already. `epochs` is the value of [`StreamStatus::epochs`] before the sweep.
-    ///
-    /// # Errors
-    /// Returns an error if the update fails.
     pub async fn record_sweep(&self, marked: Option<u64>, epochs: i64) -> Result<u64, Error> {
         let sql = "update outbox_stream
                       set swept_lsn = pg_current_wal_insert_lsn(), swept_epochs = $2,
@@ -270,9 +237,6 @@ impl Leader {
     /// Returns the ids of the `rows` that must not be sent, because they are published, parked, discarded or held. A
     /// held row waits for its own retry, or behind a rejected row. An id that several rows share is returned only if
     /// none of those rows may be sent.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn settled(&self, rows: &[Change]) -> Result<HashSet<i64>, Error> {
         let keys: Vec<RowKey> = rows.iter().map(|row| Mark::from(row).key()).collect();
         let settled = marks::settled_keys(&self.client, &keys).await?;
@@ -283,18 +247,12 @@ impl Leader {
 
     /// Returns the ids of the `rows` that are in the WAL but not yet visible in the table. Their commits may be waiting
     /// for a synchronous standby.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn unseen(&self, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
         marks::invisible_ids(&self.client, rows).await
     }
 
     /// Writes a logical decoding message to the WAL, so that the slot can advance while the outbox is idle. The slot
     /// would otherwise retain all the WAL that is written for other tables and databases.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn emit_heartbeat(&self) -> Result<(), Error> {
         self.client.execute("select pg_logical_emit_message(false, 'brew_outbox', '')", &[]).await?;
         Ok(())
@@ -302,7 +260,6 @@ impl Leader {
 
     /// Fails if Postgres has ended the replication stream. The replication connection would not notice that behind a
     /// proxy which keeps it open.
-    #[doc(hidden)]
     pub async fn check_slot_is_read(&self) -> Result<(), Error> {
         match slot::state(&self.client, &self.slot_name).await? {
             SlotState::Usable { active_pid: Some(_), .. } => Ok(()),

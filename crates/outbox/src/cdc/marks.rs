@@ -65,7 +65,7 @@ impl Marks {
     /// Connects and prepares the statements.
     ///
     /// # Errors
-    /// Returns the same errors as [`connect`](crate::connect).
+    /// Returns the same errors as [`connect_for_relay`].
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect_for_relay(options).await?;
         // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows. The crash also

@@ -14,16 +14,16 @@ mod changes;
 mod decode;
 mod leader;
 pub(crate) mod marks;
-pub(crate) mod mode;
+mod mode;
 mod setup;
 pub(crate) mod slot;
 
-pub use changes::{Batch, Changes};
+pub use changes::Changes;
 pub use decode::Change;
 #[cfg(fuzzing)]
 pub use decode::decode_pair;
 pub use leader::{Leader, StartedStream, StreamStart, StreamStatus};
 pub use marks::{Mark, Marks};
-pub use mode::{Mode, effective_mode, is_polling, is_streaming, mode, set_mode};
+pub use mode::{Mode, effective_mode, is_polling, is_streaming, mode, set_mode, stays_polling};
 pub use setup::{CdcSetup, PUBLICATION, check_stream, remove_stream, setup_stream};
 pub use slot::SlotState;

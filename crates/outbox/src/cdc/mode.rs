@@ -4,7 +4,10 @@ use database::Decider;
 use tokio_postgres::Client;
 
 use super::{CdcSetup, PUBLICATION, check_stream, setup::create_in_advance, slot};
-use crate::{Error, admin::audit};
+use crate::{
+    Error,
+    admin::audit::{Subject, record_decision},
+};
 
 /// How an outbox is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,18 +30,12 @@ impl Mode {
 }
 
 /// Returns the publish mode that an operator has requested.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn mode(client: &Client) -> Result<Mode, Error> {
     let row = client.query_one("select mode from outbox_control", &[]).await?;
     Ok(if row.try_get::<_, &str>("mode")? == "cdc" { Mode::Cdc } else { Mode::Polling })
 }
 
 /// Whether any shard is assigned to the replication stream. Polling publishers cannot claim such a shard.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
     let sql = "select exists (select from outbox_shard where streamed)";
     Ok(client.query_one(sql, &[]).await?.try_get(0)?)
@@ -46,9 +43,6 @@ pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
 
 /// Whether polling is requested and no shard is assigned to the replication stream. If so, this function also drops any
 /// unused replication slot. A slot may be left over if a switch to CDC was reverted before replication started.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn is_polling(client: &Client) -> Result<bool, Error> {
     let is_polling = mode(client).await? == Mode::Polling && !is_streaming(client).await?;
     // A database has only one slot for all its outboxes. Do not drop the slot if the Postgres publication is for
@@ -65,9 +59,6 @@ pub async fn is_polling(client: &Client) -> Result<bool, Error> {
 
 /// Returns the mode in which the session's login role can publish the outbox. That is normally the requested
 /// [`mode()`]. If CDC is requested but one of its prerequisites is not met, returns polling together with the reason.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn effective_mode(client: &Client) -> Result<(Mode, Option<Error>), Error> {
     if mode(client).await? == Mode::Polling {
         return Ok((Mode::Polling, None));
@@ -98,7 +89,7 @@ pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> 
     let update = "update outbox_control set mode = $1 where mode <> $1";
     let changed = tx.execute(update, &[&mode.as_str()]).await? > 0;
     if changed {
-        audit::record_decision(&tx, "mode", None, decider).await?;
+        record_decision(&tx, "mode", Subject::Outbox, decider).await?;
     }
     tx.commit().await?;
     if changed && mode == Mode::Polling && !is_streaming(client).await? {

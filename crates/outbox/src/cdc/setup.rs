@@ -1,5 +1,6 @@
 //! Checks the prerequisites of CDC, and creates and removes the publication.
 
+use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::{Client, error::SqlState};
 
 use super::slot::{self, IfActive, SlotState};
@@ -58,9 +59,10 @@ impl CdcSetup {
         }
         if !self.may_replicate {
             let user = &self.user;
+            let role = escape_identifier(user);
             let fix = format!(
-                "use the publisher's login; only if that is {user}, run ALTER ROLE \"{user}\" REPLICATION, or on RDS \
-                 GRANT rds_replication TO \"{user}\""
+                "use the publisher's login; only if that is {user}, run ALTER ROLE {role} REPLICATION, or on RDS \
+                 GRANT rds_replication TO {role}"
             );
             return not_ready(format!("the user {user} lacks the REPLICATION attribute"), &fix);
         }
@@ -81,9 +83,6 @@ impl CdcSetup {
 }
 
 /// Reads the state of CDC's prerequisites. Changes nothing.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn check_stream(client: &Client) -> Result<CdcSetup, Error> {
     let mut setup = CdcSetup::of_server(client).await?;
     setup.publication_lacks = publication_problem(client).await?;
@@ -114,8 +113,7 @@ async fn publication_problem(client: &Client) -> Result<Option<&'static str>, Er
 ///
 /// # Errors
 /// Returns [`Error::NotReadyForCdc`] if CDC still lacks a prerequisite, such as `wal_level = logical`. Also returns an
-/// error if a statement fails.
-/// A failed statement changes nothing.
+/// error if a statement fails. A failed statement changes nothing.
 pub async fn setup_stream(client: &Client) -> Result<CdcSetup, Error> {
     if check_stream(client).await?.publication_lacks == Some(MISSING) {
         create_publication(client).await?;

@@ -14,11 +14,11 @@ use futures::future::try_join_all;
 use tokio_postgres::{Client, Error as DbError, types::Type};
 
 use super::{
-    Blocked, Claim, FetchedRow, RowKey, Settlement,
+    Blocked, FetchedRow, RowKey, Settlement,
     content::{MAX_BYTES, Reader, try_read},
     update_rows,
 };
-use crate::{Session, statements::Statements};
+use crate::statements::Statements;
 
 /// The changes that a claim must write when it commits: rows to hold, aggregates to unblock and rows to park.
 #[derive(Default)]
@@ -92,13 +92,14 @@ impl Blocks {
     /// that the caller must pass to [`unblock`].
     pub(super) async fn record_rejections(
         self,
-        claim: &Claim<'_>,
+        client: &Client,
+        statements: &Statements,
+        rows: &[FetchedRow],
         settlement: Settlement<'_>,
     ) -> Result<Vec<String>, DbError> {
-        let Session { client, statements, .. } = &*claim.session;
         // Pipeline these statements, because there can be thousands of them when a Kafka partition has no leader.
         let retries = settlement.waiting.iter().map(|(position, reason, delay)| async move {
-            let Some(FetchedRow { key, .. }) = claim.rows.get(*position) else { return Ok(0) };
+            let Some(FetchedRow { key, .. }) = rows.get(*position) else { return Ok(0) };
             let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
             statements.schedule_retry.execute(client, &[&key.id, &key.created_at, reason, &delay_ms]).await
         });
@@ -106,12 +107,12 @@ impl Blocks {
         update_rows(client, &statements.hold, &self.rows_to_hold).await?;
 
         for (key, reason) in &self.unreadable {
-            set_aside(claim.session, *key, reason, settlement.pass_parked).await?;
+            set_aside(client, statements, *key, reason, settlement.pass_parked).await?;
         }
 
         let mut to_unblock = self.obsolete;
         for (position, reason) in settlement.parked {
-            let Some(row) = claim.rows.get(*position) else { continue };
+            let Some(row) = rows.get(*position) else { continue };
             statements
                 .park
                 .execute(client, &[&row.key.id, &row.key.created_at, reason, &!settlement.pass_parked])
@@ -120,7 +121,8 @@ impl Blocks {
                 to_unblock.push(row.aggregate_id()?.to_owned());
             }
         }
-        for retried in claim.rows_at(settlement.acknowledged).filter(|row| row.blocked.is_some()) {
+        let acknowledged = settlement.acknowledged.iter().filter_map(|position| rows.get(*position));
+        for retried in acknowledged.filter(|row| row.blocked.is_some()) {
             to_unblock.push(retried.aggregate_id()?.to_owned());
         }
         Ok(to_unblock)
@@ -128,8 +130,13 @@ impl Blocks {
 }
 
 /// Parks a row that Postgres cannot read. If another row already blocks its aggregate, flags the row as held instead.
-async fn set_aside(session: &Session, key: RowKey, reason: &str, pass_parked: bool) -> Result<(), DbError> {
-    let Session { client, statements, .. } = session;
+async fn set_aside(
+    client: &Client,
+    statements: &Statements,
+    key: RowKey,
+    reason: &str,
+    pass_parked: bool,
+) -> Result<(), DbError> {
     let sql = include_str!("../../sql/aggregate_of_row.sql");
     let query = async {
         client.query_typed(sql, &[(&key.id, Type::INT8), (&key.created_at, Type::TIMESTAMPTZ)]).await

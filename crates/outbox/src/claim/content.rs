@@ -5,12 +5,14 @@
 //! **unreadable**: its text cannot be converted to UTF-8, or its TOAST data is damaged. The batch then ends before the
 //! unreadable row. That row is parked when it becomes the first row of a later fetch.
 
-use events::internal::UNREADABLE;
 use futures::future::join3;
 use tokio_postgres::{Client, Error as DbError, types::ToSql};
 
 use super::{FetchedRow, RowKey};
 use crate::statements::{Query, Statements};
+
+/// The start of the stored reason for a row that Postgres cannot read.
+pub const UNREADABLE: &str = "the row cannot be read";
 
 /// The size limit of a batch. A single row may exceed it. A batch needs twice its size in memory, because the Kafka
 /// producer keeps its own copy.

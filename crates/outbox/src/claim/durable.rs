@@ -59,7 +59,7 @@ impl Durable {
     }
 }
 
-/// Makes the pending rows durable, and then runs `begin`, which must begin the claim's transaction.
+/// Flushes the commits of the pending rows, and then runs `begin`, which must begin the claim's transaction.
 pub(super) async fn flush_and_begin(session: &Session, begin: &str) -> Result<Durable, DbError> {
     let Session { client, statements, begin_sql, scan, .. } = session;
     let watermarks = &scan.watermarks;

@@ -25,6 +25,7 @@ use tokio_postgres::{Client, Error as DbError};
 
 use crate::{Error, SHARDS, Session, session::ScanState};
 use blocks::Blocks;
+pub use content::UNREADABLE;
 use content::{MAX_BYTES, Page, Reader};
 use durable::{Durable, flush_and_begin};
 pub(crate) use fairness::Fairness;
@@ -41,7 +42,7 @@ pub struct Claim<'s> {
     /// The locked shards that have requeued rows. From these shards, the claim fetches only the requeued rows, which
     /// are older than the other pending rows and must be sent first.
     requeued_shards: Vec<i16>,
-    pub(crate) rows: Vec<FetchedRow>,
+    rows: Vec<FetchedRow>,
     /// The rows that came with the lock, before it was known which shards would be locked.
     prefetched: Option<(PendingQuery, Page)>,
     durable: Durable,
@@ -51,7 +52,7 @@ pub struct Claim<'s> {
     blocks: Option<Blocks>,
     truncated: bool,
     /// The outbox is paused, or no shard was requested.
-    pub(crate) idle: bool,
+    idle: bool,
 }
 
 /// The range that one fetch has covered: it returned every pending row of `shards` up to the id `through`.
@@ -83,9 +84,6 @@ impl PendingQuery {
 impl Session {
     /// Begins a claim. Locks up to `max_shards` of `candidates`, from shard `start` onwards and wrapping around. Skips
     /// the shards that another publisher holds.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn lock_shards(
         &mut self,
         candidates: &[i16],
@@ -96,7 +94,6 @@ impl Session {
     }
 
     /// Calls [`Self::lock_shards`] and [`Claim::fetch`]. At low load and without a rival, both take one round trip.
-    #[doc(hidden)]
     pub async fn lock_and_fetch(
         &mut self,
         candidates: &[i16],
@@ -175,9 +172,6 @@ impl Claim<'_> {
     ///
     /// The rows are read in a separate statement after the shards are locked. In a snapshot from before the lock, rows
     /// could still appear pending although another publisher has just marked them as published.
-    ///
-    /// # Errors
-    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn fetch(&mut self, max_rows: i64) -> Result<(), Error> {
         if self.shards.is_empty() || max_rows <= 0 {
             return Ok(());
@@ -286,10 +280,7 @@ impl Claim<'_> {
             let (ids, created) = RowKey::columns(&acknowledged);
             statements.remove_requeued.execute(client, &[&self.requeued_shards, &ids, &created]).await?;
         }
-        if let Some((lane, offset)) = settlement.progress {
-            self.record_progress(lane, offset).await?;
-        }
-        let to_unblock = blocks.record_rejections(&self, settlement).await?;
+        let to_unblock = blocks.record_rejections(client, statements, &self.rows, settlement).await?;
 
         // Mark the rows before unblocking the aggregates. Unblocking requeues an aggregate's held rows. In the other
         // order, it would also requeue the retried row that was just sent. If either statement fails, Postgres turns

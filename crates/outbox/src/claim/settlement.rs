@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The outcome for a claim's rows, by their positions in [`Claim::rows`](crate::Claim::rows). Rows that are not listed stay pending.
+/// The outcome for a claim's rows, by their positions in [`Claim::rows`](crate::Claim::rows). Rows that are not
+/// listed stay pending.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Settlement<'a> {
     /// Rows that the broker has acknowledged.
@@ -13,8 +14,4 @@ pub struct Settlement<'a> {
     pub parked: &'a [(usize, String)],
     /// Whether later rows may overtake a parked row of their aggregate.
     pub pass_parked: bool,
-    /// For exactly-once delivery: a lane (a group of shards), and the Kafka offset that follows the lane's newest
-    /// progress record. A progress record lists the rows sent in one Kafka transaction. If this is set,
-    /// [`Claim::record_progress`] stores the offset before the commit. The relay leaves this `None`.
-    pub progress: Option<(i16, i64)>,
 }

@@ -1,7 +1,7 @@
 //! Opens every tokio-postgres connection, and applies the [`database::session`] settings to it.
 //!
 //! Each connection from [`connect_as`] or [`connect_for_command`] has a [`watchdog`], so its queries need no timeout
-//! against a lost server. Clippy keeps Brew's own code from using the functions that open a connection without one.
+//! against a lost server. Clippy keeps Brew's own code from using [`connect_to`], which has none.
 
 pub(crate) mod options;
 mod traffic;
@@ -12,14 +12,17 @@ use std::time::Duration;
 
 use database::{
     ConnectionString,
-    internal::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
+    schema::{SCHEMA_STATE, WantedSchema},
 };
 use futures::{TryStreamExt, future::BoxFuture, stream};
 use postgres_native_tls::TlsStream;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    task::JoinSet,
+};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Socket, config::TargetSessionAttrs};
 
-use crate::{Error, Wake, tls};
+use crate::{Error, tls};
 use options::SessionOptions;
 use transport::Transport;
 use watchdog::Watchdog;
@@ -59,7 +62,7 @@ impl Primary {
         }
     }
 
-    pub(crate) fn for_command(url: &str) -> Self {
+    fn for_command(url: &str) -> Self {
         Self {
             url: url.to_owned(),
             application: "brew".to_owned(),
@@ -70,8 +73,11 @@ impl Primary {
         }
     }
 
-    /// Connects with a watchdog. The caller must poll the driver, which passes each notification on to `wake`.
-    pub(crate) async fn open(self, wake: Wake) -> Result<(Client, Driver), Error> {
+    /// Connects with a watchdog. The caller must poll the driver, which calls `on_notification` for each NOTIFY.
+    pub(crate) async fn open(
+        self,
+        on_notification: impl Fn() + Send + 'static,
+    ) -> Result<(Client, Driver), Error> {
         let log_in = async {
             let (mut config, tls) = tls::parse_url(&self.url).await?;
             self.configure(&mut config);
@@ -88,7 +94,7 @@ impl Primary {
         let driver = async move {
             tokio::select! {
                 biased;
-                ended = receive_messages(connection, wake) => ended,
+                ended = receive_messages(connection, on_notification) => ended,
                 lost = watchdog.until_lost(&self) => Err(lost),
             }
         };
@@ -96,15 +102,13 @@ impl Primary {
     }
 
     async fn connect(self) -> Result<Client, Error> {
-        let (client, driver) = self.open(Wake::default()).await?;
+        let (client, driver) = self.open(|| ()).await?;
         tokio::spawn(drive(driver));
         Ok(client)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "serves the released functions and the watchdog itself")]
-    pub(crate) async fn open_unwatched(
-        &self,
-    ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
+    #[expect(clippy::disallowed_methods, reason = "the watchdog's own connection")]
+    async fn open_unwatched(&self) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
         let log_in = connect_to(&self.url, |config| self.configure(config));
         let (client, connection) = self.within_login_timeout(log_in).await?;
         check_version(&connection)?;
@@ -165,16 +169,18 @@ pub async fn connect_with_check_interval(url: &str, check_interval: Duration) ->
     Primary { check_interval, ..Primary::for_command(url) }.connect().await
 }
 
-/// Like [`connect_as`], but leaves it to the caller to run the driver.
-pub(crate) async fn connect_undriven(
-    options: &SessionOptions,
-    application: &str,
-) -> Result<(Client, Driver), Error> {
-    Primary::for_session(options, application).open(Wake::default()).await
+/// Connects for a session that will hold a leader's lock, and [limits its silence](limit_silence). Dropping the
+/// returned task closes the connection, even during a query.
+pub(crate) async fn connect_as_leader(options: &SessionOptions) -> Result<(Client, JoinSet<()>), Error> {
+    let (client, driver) = Primary::for_session(options, RELAY).open(|| ()).await?;
+    let mut task = JoinSet::new();
+    task.spawn(drive(driver));
+    limit_silence(&client, options.idle_in_transaction_timeout).await?;
+    Ok((client, task))
 }
 
 /// Only logs the driver's error, because the client's queries fail too.
-pub(crate) async fn drive(driver: Driver) {
+async fn drive(driver: Driver) {
     if let Err(error) = driver.await {
         tracing::debug!(error = telemetry::chain(&error), "outbox session ended");
     }
@@ -182,12 +188,12 @@ pub(crate) async fn drive(driver: Driver) {
 
 async fn receive_messages(
     mut connection: Connection<Socket, impl AsyncRead + AsyncWrite + Unpin>,
-    wake: Wake,
+    on_notification: impl Fn(),
 ) -> Result<(), Error> {
     let mut messages = stream::poll_fn(|context| connection.poll_message(context));
     while let Some(message) = messages.try_next().await? {
         match message {
-            AsyncMessage::Notification(_) => wake.wake(),
+            AsyncMessage::Notification(_) => on_notification(),
             AsyncMessage::Notice(notice) => tracing::info!("{}", database::reason(&notice)),
             _ => {}
         }
@@ -246,14 +252,11 @@ async fn check_schema(client: &Client, url: &str) -> Result<(), Error> {
     let state = client.query_typed_one(SCHEMA_STATE, &[]).await?;
     match schema.is_reached(state.try_get(0)?, state.try_get(1)?) {
         true => Ok(()),
-        false => Err(Error::Invalid { field: "the connection", rule: UNREACHED_SCHEMA }),
+        false => Err(Error::UnreachedSchema),
     }
 }
 
 /// Returns the schema in which `url` installs an outbox. `client` must be connected to `url`.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn own_schema(client: &Client, url: &str) -> Result<Option<String>, Error> {
     let Ok(url) = url.parse::<ConnectionString>() else { return Ok(None) };
     let state = client.query_typed_one(SCHEMA_STATE, &[]).await?;
@@ -265,18 +268,12 @@ pub async fn own_schema(client: &Client, url: &str) -> Result<Option<String>, Er
 /// The check uses `pg_settings.source`, which records where each setting came from. Brew sends its `application_name`
 /// in the startup packet, so the `source` of that setting is `client` on a direct connection. A pooler opens the server
 /// connection itself, so it has to drop the name or apply it with `SET`.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
     client.query_typed_one(IS_DIRECT, &[]).await?.try_get(0)
 }
 
 /// Has Postgres end the session once its client has been silent for `limit`, so that a frozen process loses its
 /// session-level advisory locks. Behind a pooler, this does nothing.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn limit_silence(client: &Client, limit: Duration) -> Result<(), Error> {
     // Each setting covers one state: outside a transaction, inside one, and while the server sends a large result.
     // A transaction's own timeout is not enough, because it is set after `BEGIN` and an error undoes it.
@@ -290,9 +287,6 @@ pub async fn limit_silence(client: &Client, limit: Duration) -> Result<(), Error
 }
 
 /// Undoes [`limit_silence`], so that the connection can wait in a pool.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn allow_silence(client: &Client) -> Result<(), Error> {
     let settings =
         "set idle_session_timeout = 0; reset idle_in_transaction_session_timeout; reset tcp_user_timeout";

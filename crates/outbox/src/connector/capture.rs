@@ -23,7 +23,9 @@ const SCHEMA_ENTRIES: &str = "
 /// What a connector reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
+    /// The replication slot that Brew reads.
     pub slot: String,
+    /// The slot's publication.
     pub publication: String,
     /// The connector's own slot, if its plugin is not pgoutput. Brew then creates `slot` and `publication`.
     pub predecessor: Option<String>,

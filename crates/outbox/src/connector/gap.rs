@@ -12,24 +12,33 @@ use super::{
     unreadable::first_readable,
 };
 use crate::{
-    CdcSetup, Error, SlotState,
-    cdc::slot::{self, query_as_login},
+    Error,
+    admin::audit::{Subject, record_decision},
+    cdc::{
+        CdcSetup, SlotState,
+        slot::{self, query_as_login},
+    },
     connection::configure_session,
 };
 
 /// The unread WAL that the stream gives up.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Skip {
+    /// The stream gives up no WAL.
     Nothing,
     /// The part at which Postgres has failed to decode it.
     Unreadable,
+    /// All of it, so that the stream continues at the current end of the WAL.
     Everything,
 }
 
+/// The arguments of [`accept_gap`].
 pub struct Acceptance<'a> {
+    /// The unread WAL to give up.
     pub skip: Skip,
     /// The captured tables that may stay outside the publication, or keep a new row filter.
     pub tables: &'a [String],
+    /// Who accepts the gaps, and why.
     pub decider: Decider<'a>,
 }
 
@@ -94,12 +103,10 @@ pub async fn accept_gap(
     }
 
     // 4. Store the state and the decision.
-    let accepted = State { stop: None, is_undecodable: false, gaps: state.gaps.map(|_| Vec::new()), ..state };
+    let accepted = State { stop: None, is_undecodable: false, gaps: Vec::new(), ..state };
     let tx = database::session::begin(client).await?;
     accepted.save(tx.client()).await?;
-    let record =
-        "insert into outbox_decisions (action, by_whom, why, detail) values ('accept-gap', $1, $2, $3)";
-    tx.execute(record, &[&decider.who, &decider.why, &gaps.join("\n")]).await?;
+    record_decision(&tx, "accept-gap", Subject::Detail(&gaps.join("\n")), decider).await?;
     tx.commit().await?;
     Ok(gaps)
 }

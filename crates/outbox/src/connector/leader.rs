@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
 use pgwire_replication::{Lsn, PgWireError, ReplicationConfig};
+use postgres_protocol::escape::escape_identifier;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_postgres::{
@@ -17,12 +18,13 @@ use super::{
     rows::CapturedRow, state::State, transcode::Transcoder,
 };
 use crate::{
-    Error, SessionOptions, SlotState,
+    Error, SessionOptions,
     cdc::{
+        SlotState,
         marks::{SNAPSHOT, Snapshot},
         slot,
     },
-    connection::{RELAY, configure_session, connect_undriven, drive, limit_silence},
+    connection::{configure_session, connect_as_leader},
     wal::{Encoding, may_be_synchronous},
 };
 
@@ -57,13 +59,16 @@ pub struct Leader {
 
 /// The result of [`Leader::observe`].
 pub struct Visibility {
+    /// Whether the rows' transactions are visible to other sessions.
     pub is_visible: bool,
+    /// Whether an operator has paused publishing.
     pub is_paused: bool,
 }
 
 /// A position that Postgres has stored.
 #[derive(Clone, Copy)]
 pub struct Checkpoint {
+    /// The LSN at which the stream would resume.
     pub lsn: u64,
     /// An LSN after the commit that stored the position.
     pub commit_lsn: u64,
@@ -78,10 +83,7 @@ impl Leader {
         definition: &Definition,
         stand_by: impl Fn() -> F,
     ) -> Result<Self, Error> {
-        let (client, connection) = connect_undriven(options, RELAY).await?;
-        let mut driver = JoinSet::new();
-        driver.spawn(drive(connection));
-        limit_silence(&client, options.idle_in_transaction_timeout).await?;
+        let (client, driver) = connect_as_leader(options).await?;
         // Commits need not wait for a standby, because the relay confirms a position only once it is `replicated`.
         if !configure_session(&client, "set synchronous_commit = local").await? {
             return Err(not_ready(
@@ -149,6 +151,7 @@ impl Leader {
         self.state.progress
     }
 
+    /// Reads the slot's state.
     pub async fn slot(&self) -> Result<SlotState, Error> {
         slot::state(&self.client, &self.state.definition.slot).await
     }
@@ -370,8 +373,8 @@ pub(super) async fn open_stream(
             .with_options(&settings)
     };
 
-    let slot = format!("\"{}\"", definition.slot);
-    let publication = format!("\"{}\"", definition.publication.replace('"', "\"\""));
+    let slot = escape_identifier(&definition.slot);
+    let publication = escape_identifier(&definition.publication);
     Reader::open(options, &slot, &publication, encoding, configure).await
 }
 

@@ -5,7 +5,6 @@
 //! * The **spill** is a Brew outbox that stores the events that cannot be sent at once.
 //! * An event is **handled** once Kafka has acknowledged it, or the spill has it.
 //! * A **gap** is a period whose events the slot may not deliver. It is reported until an operator accepts it.
-#![allow(missing_docs, reason = "only Brew's own crates use this module")]
 
 mod capture;
 mod coverage;
@@ -28,8 +27,6 @@ pub use spill::{NO_STORED_ROWS, SPILLED_HEADER, SpillRow, UNKNOWN_KEY, Unsent, c
 pub use state::Progress;
 pub use status::{Status, status};
 pub use takeover::{awaits_connector, check_no_other_writer, check_source, check_state_is_kept, take_over};
-
-pub use crate::wal::WalBatch;
 
 fn not_ready(what: impl Into<String>, fix: impl Into<String>) -> crate::Error {
     crate::Error::NotReadyForCdc { what: what.into(), fix: fix.into() }

@@ -3,7 +3,10 @@
 use tokio_postgres::{Client, types::PgLsn};
 
 use super::{Definition, not_ready};
-use crate::{CdcSetup, Error, SlotState, cdc::slot};
+use crate::{
+    Error,
+    cdc::{CdcSetup, SlotState, slot},
+};
 
 /// A connector's slot that Brew cannot read.
 pub(super) struct Predecessor {

@@ -16,23 +16,32 @@ use crate::{
     wal::{Decoder, Transaction, WalReader},
 };
 
+/// The replication stream of a connector's slot.
 pub type Reader = WalReader<Relations>;
 
+/// A captured table, as it was when a row was inserted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Table {
+    /// The schema's unquoted name.
     pub schema: String,
+    /// The table's unquoted name.
     pub name: String,
+    /// The columns, in the order of a row's values.
     pub columns: Vec<Column>,
 }
 
+/// A column of a captured table.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Column {
+    /// The column's unquoted name.
     pub name: String,
     /// The name in `pg_type`, or `enum`. A domain has the name of its base type.
     pub type_name: String,
+    /// The `atttypmod`, which holds for example a number's precision and scale.
     pub type_modifier: i32,
     /// An enum's labels, separated by commas.
     pub labels: Option<String>,
+    /// Whether the column may be null.
     pub is_optional: bool,
     /// The `DEFAULT` expression.
     pub default: Option<String>,
@@ -41,17 +50,22 @@ pub struct Column {
 /// Identifies a row in the WAL. The row's own LSN would not, because the rows of one `COPY` can share it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EventPosition {
+    /// The LSN of the transaction's commit.
     pub commit_lsn: u64,
+    /// The row's number among its transaction's inserts into all published tables, starting at 1.
     pub ordinal: u64,
 }
 
 /// Everything from which an event is computed.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SourceRow<'a> {
+    /// The row's table.
     pub table: Cow<'a, Table>,
     /// One value for each of the table's columns.
     pub values: Vec<Option<Cow<'a, str>>>,
+    /// The row's position in the WAL.
     pub position: EventPosition,
+    /// The commit time of the row's transaction.
     #[serde(with = "time::serde::rfc3339")]
     pub committed_at: OffsetDateTime,
 }
@@ -70,6 +84,7 @@ pub struct Inserted {
 }
 
 impl Inserted {
+    /// The row's position in the WAL.
     #[must_use]
     pub fn position(&self) -> EventPosition {
         EventPosition { commit_lsn: self.transaction.commit_lsn, ordinal: self.transaction.inserts }
@@ -111,6 +126,7 @@ impl<'a> CapturedRow<'a> {
     }
 }
 
+/// The tables of a stream, by their relation id.
 #[derive(Default)]
 pub struct Relations(HashMap<u32, Arc<KnownRelation>>);
 

@@ -11,7 +11,7 @@ use super::{
     coverage::{Catalog, Cause, Checked, Coverage, Ignorable},
     not_ready,
 };
-use crate::{Error, SlotState};
+use crate::{Error, cdc::SlotState};
 
 /// Beyond this number, a single extra gap reports that there are further causes.
 const MAX_GAPS: usize = 20;
@@ -47,15 +47,15 @@ pub(super) struct State {
     /// `complete_at` starts at this time, although the connector may have stopped much earlier.
     #[serde(with = "time::serde::rfc3339")]
     pub(super) taken_over_at: OffsetDateTime,
-    /// The cause of a gap that keeps the stream stopped until it is accepted. Before version 1.4.0, every gap did.
+    /// The cause of a gap that keeps the stream stopped until it is accepted.
     #[serde(rename = "gap")]
     pub(super) stop: Option<String>,
     /// Before version 18, Postgres cannot decode a change that was made while the publication did not exist.
     #[serde(default)]
     pub(super) is_undecodable: bool,
-    /// The column `gaps`, or `None` before migration 0030. Undoing a cause does not bring its events back.
+    /// The column `gaps`. Undoing a cause does not bring its events back.
     #[serde(skip)]
-    pub(super) gaps: Option<Vec<Gap>>,
+    pub(super) gaps: Vec<Gap>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,37 +79,21 @@ pub(super) struct Capture {
 impl State {
     /// Returns `None` unless the search path has an outbox in connector mode, and this role may read its state.
     pub(super) async fn load(client: &Client) -> Result<Option<Self>, Error> {
-        let is_readable = "
-            select from pg_attribute
-             where attrelid = to_regclass('outbox_stream') and attname = 'connector'
-               and has_table_privilege(attrelid, 'select') and not row_security_active(attrelid)";
-        if client.query_typed(is_readable, &[]).await?.is_empty() {
+        if !is_state_readable(client).await? {
             return Ok(None);
         }
 
-        let sql = "select connector, to_jsonb(stream) -> 'gaps' as gaps from outbox_stream stream
-                    where connector is not null";
+        let sql = "select connector, gaps from outbox_stream where connector is not null";
         let Some(row) = client.query_typed_opt(sql, &[]).await? else { return Ok(None) };
         let Json(state) = row.try_get("connector")?;
-        let gaps: Option<Json<Vec<Gap>>> = row.try_get("gaps")?;
-        Ok(Some(Self { gaps: gaps.map(|Json(gaps)| gaps), ..state }))
+        let Json(gaps) = row.try_get("gaps")?;
+        Ok(Some(Self { gaps, ..state }))
     }
 
     /// Stores the state with its gaps, unless they are unchanged.
     pub(super) async fn save(&self, client: &Client) -> Result<(), Error> {
-        let state = serde_json::to_value(self)?;
-        match &self.gaps {
-            Some(gaps) => {
-                let sql =
-                    "update outbox_stream set connector = $1, gaps = $2 where connector <> $1 or gaps <> $2";
-                client.execute(sql, &[&state, &serde_json::to_value(gaps)?]).await?
-            }
-            None => {
-                client
-                    .execute("update outbox_stream set connector = $1 where connector <> $1", &[&state])
-                    .await?
-            }
-        };
+        let sql = "update outbox_stream set connector = $1, gaps = $2 where connector <> $1 or gaps <> $2";
+        client.execute(sql, &[&serde_json::to_value(self)?, &serde_json::to_value(&self.gaps)?]).await?;
         Ok(())
     }
 
@@ -231,29 +215,22 @@ impl State {
     }
 
     pub(super) fn record_gap(&mut self, cause: &str) {
-        let is_full = self
-            .gaps
-            .as_ref()
-            .is_some_and(|gaps| gaps.len() >= MAX_GAPS && gaps.iter().all(|known| known.cause != cause));
+        let is_known = |cause: &str| self.gaps.iter().any(|known| known.cause == cause);
+        let is_full = self.gaps.len() >= MAX_GAPS && !is_known(cause);
         let cause = if is_full { "there are further causes" } else { cause };
-        let gap = self.new_gap(cause.to_owned());
-        match &mut self.gaps {
-            Some(gaps) if gaps.iter().any(|known| known.cause == cause) => {}
-            Some(gaps) => gaps.push(gap),
-            // Without the column, only a stop keeps the gap from being forgotten.
-            None => self.stop = self.stop.take().or(Some(gap.cause)),
+        if !is_known(cause) {
+            self.gaps.push(self.new_gap(cause.to_owned()));
         }
     }
 
     pub(super) fn has_gaps(&self) -> bool {
-        self.gaps.as_ref().is_some_and(|gaps| !gaps.is_empty())
+        !self.gaps.is_empty()
     }
 
     /// Describes each gap that no operator has accepted, oldest first.
     pub(super) fn describe_gaps(&self) -> Vec<String> {
-        let gaps = self.gaps.as_deref().unwrap_or_default();
-        let stop = self.stop.clone().filter(|stop| gaps.iter().all(|gap| gap.cause != *stop));
-        gaps.iter().chain(&stop.map(|cause| self.new_gap(cause))).map(Gap::to_string).collect()
+        let stop = self.stop.clone().filter(|stop| self.gaps.iter().all(|gap| gap.cause != *stop));
+        self.gaps.iter().chain(&stop.map(|cause| self.new_gap(cause))).map(Gap::to_string).collect()
     }
 
     pub(super) fn new_gap(&self, cause: String) -> Gap {
@@ -263,6 +240,15 @@ impl State {
         };
         Gap { cause, since }
     }
+}
+
+/// Whether the search path has the column `outbox_stream.connector`, and this role may read it.
+pub(super) async fn is_state_readable(client: &Client) -> Result<bool, Error> {
+    let sql = "
+        select from pg_attribute
+         where attrelid = to_regclass('outbox_stream') and attname = 'connector'
+           and has_table_privilege(attrelid, 'select') and not row_security_active(attrelid)";
+    Ok(!client.query_typed(sql, &[]).await?.is_empty())
 }
 
 fn gap_fix(repair: Option<String>) -> String {

@@ -12,14 +12,18 @@ use crate::{Error, cdc::slot};
 /// The alert `OutboxDoesNotFlow` has the same limit.
 const LATE_SECONDS: f64 = 60.0;
 
+/// The state of a connector's stream.
 #[derive(Debug, Clone, Serialize)]
 pub struct Status {
+    /// The replication slot's name.
     pub slot: String,
     /// Whether any session is reading the slot.
     pub is_active: bool,
     /// The age of the stored position. It is stored once a second, so a healthy stream shows up to two seconds.
     pub lag_seconds: f64,
+    /// The size of the WAL after the stored position.
     pub lag_bytes: i64,
+    /// The size of the WAL that the slot retains.
     pub retained_wal_bytes: i64,
     /// Whether no new event can arrive.
     pub is_stopped: bool,
@@ -27,15 +31,18 @@ pub struct Status {
     pub gaps: Vec<String>,
     /// Why the stream has stopped, or else its gaps.
     pub problem: Option<String>,
+    /// What an operator must do about `problem`.
     pub fix: Option<String>,
 }
 
 impl Status {
+    /// Whether the stored position is over a minute old.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.lag_seconds > LATE_SECONDS
     }
 
+    /// The state in a word or two.
     #[must_use]
     pub fn label(&self) -> &'static str {
         match self {

@@ -10,7 +10,12 @@ use super::{
     predecessor::{predecessor, succeed_predecessor},
     state::{Capture, FOREIGN_SLOT_FIX, State, progress_from},
 };
-use crate::{CdcSetup, Error, SlotState, bridge::bridges, cdc::slot, install, missing_migrations};
+use crate::{
+    Error,
+    bridge::bridges,
+    cdc::{CdcSetup, SlotState, slot},
+    install::{install, missing_migrations, require_current},
+};
 
 const LOST_STATE: &str = "the stored position of an earlier takeover was deleted";
 
@@ -90,13 +95,16 @@ async fn has_lost_state(client: &Client) -> Result<bool, Error> {
 }
 
 /// Installs the spill in `schema`, unless it exists. Fails until the connector has stopped, because a running
-/// connector may capture Brew's tables.
+/// connector may capture Brew's tables. Fails with [`Error::Outdated`] if an existing spill lacks a migration.
 pub async fn take_over(
     client: &mut Client,
     definition: &Definition,
     migrations: &[Migration],
     schema: Option<&str>,
 ) -> Result<(), Error> {
+    if is_spill(client).await? {
+        require_current(client).await?;
+    }
     match State::load(client).await? {
         Some(state) if state.definition.slot == definition.slot => return Ok(()),
         Some(state) => {
@@ -129,7 +137,7 @@ pub async fn take_over(
         taken_over_at: progress.complete_at,
         stop: None,
         is_undecodable: false,
-        gaps: Some(Vec::new()),
+        gaps: Vec::new(),
     };
     if is_repeated {
         state.record_gap(LOST_STATE);

@@ -12,7 +12,11 @@ use super::{
     Definition, Reader,
     leader::{is_undecodable, open_stream},
 };
-use crate::{Error, SessionOptions, SlotState, cdc::slot, wal::Encoding};
+use crate::{
+    Error, SessionOptions,
+    cdc::{SlotState, slot},
+    wal::Encoding,
+};
 
 /// The first step of the search. The steps double, so that it seldom passes a readable part between two bad ones.
 const FIRST_STEP_BYTES: u64 = 1024;

@@ -9,11 +9,11 @@
 //! Each step commits its progress, so an interrupted run can be repeated. `drop schema brew_adopt cascade` undoes
 //! everything before the swap.
 
-use database::session::transaction_sql;
+use database::{Decider, session::transaction_sql};
 use tokio_postgres::Client;
 
-use super::{expected::OUTBOX, retry_on_locks};
-use crate::{Decider, Error, admin::audit::audited_update, has_foreign_table, install_sql, migrations};
+use super::{expected::OUTBOX, has_foreign_table, install_sql, retry_on_locks};
+use crate::{Error, admin::audit::audited_update, migrations};
 
 const BATCH_ROWS: i64 = 20_000;
 /// The tables are swapped once fewer than this number of changed rows remain to be copied.
@@ -29,12 +29,10 @@ const SWAP_PRELUDE: &str = "
 
 /// Classifies the existing table named `outbox`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Table {
     /// Brew's own outbox.
     Installed,
     /// A table that can be adopted.
-    #[non_exhaustive]
     Adoptable {
         /// The number of rows.
         rows: i64,
@@ -46,9 +44,6 @@ pub enum Table {
 }
 
 /// Checks whether the table named `outbox` and its rows can be adopted. Changes nothing.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn inspect(client: &Client) -> Result<Table, Error> {
     let exists = "select where to_regclass('outbox') is not null";
     if !client.query_typed(exists, &[]).await?.is_empty() && !has_foreign_table(client).await? {
@@ -113,9 +108,6 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
 
 /// Allows partition maintenance to prune the rows that were copied from the adopted table. They then expire like any
 /// other rows. Returns false if pruning them was already allowed.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn allow_pruning(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
     let allow = "update outbox_control set keep_through_id = null where keep_through_id is not null";
     audited_update(client, allow, "prune-adopted", decider).await

@@ -58,9 +58,13 @@ struct Contents {
 }
 
 #[derive(Deserialize)]
-struct Object {
+pub(super) struct Object {
     kind: String,
-    name: String,
+    pub(super) name: String,
+    /// The table of a column.
+    pub(super) parent: Option<String>,
+    /// The migration that added the object.
+    since: String,
 }
 
 impl Expected {
@@ -71,6 +75,12 @@ impl Expected {
 
     pub(crate) fn migrations(&self) -> &[String] {
         &self.contents().migrations
+    }
+
+    /// Returns one of the columns that were added last.
+    pub(super) fn newest_column(&self) -> Option<&Object> {
+        let columns = self.contents().objects.iter().filter(|object| object.kind == "column");
+        columns.max_by_key(|column| &column.since)
     }
 
     /// Returns the file as an SQL literal. It starts with a line break, because Flyway reads `${` as a placeholder.

@@ -1,6 +1,7 @@
 //! The list of the outbox's migrations.
 
 use database::{Migration, migration};
+use postgres_protocol::escape::escape_literal;
 
 pub(super) const TIMER_GRANTS: &str = include_str!("../../migrations/0027_timers.grants.sql");
 
@@ -11,7 +12,7 @@ pub(super) const TIMER_GRANTS: &str = include_str!("../../migrations/0027_timers
 #[must_use]
 pub fn migrations(source: &str) -> Vec<Migration> {
     let mut create_outbox = migration!("outbox", "0001_create_outbox");
-    create_outbox.up += &format!("\nselect outbox_set_source('{}');", source.replace('\'', "''"));
+    create_outbox.up += &format!("\nselect outbox_set_source({});", escape_literal(source));
     let mut timers = migration!("outbox", "0027_timers");
     timers.up += TIMER_GRANTS;
     vec![

@@ -10,20 +10,25 @@ pub mod adopt;
 pub(crate) mod expected;
 pub(crate) mod history;
 pub(crate) mod migrations;
-pub(crate) mod privileges;
+mod privileges;
 pub(crate) mod repair;
+
+pub use expected::table_names;
+pub use history::{missing_migrations, require_current};
+pub use privileges::{grant_publisher_sql, grant_role_sql, grant_roles_sql, missing_grants, run_grants};
+pub use repair::{check_fixed_rows, has_foreign_table, is_inbox_only};
 
 use std::time::Duration;
 
 use database::{
     ConnectionString, Migration,
-    internal::{BUSY_TABLES, WantedSchema, await_next_attempt},
+    holders::{BUSY_TABLES, await_next_attempt},
+    schema::WantedSchema,
 };
 use tokio::time::Instant;
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use crate::{Error, admin::holders::lock_holders, quote::quoted};
-pub use history::missing_migrations;
 use repair::{IS_FOREIGN_TABLE, repair_sql, require_repaired_sql};
 
 const RESTORE_SETTINGS: &str = "perform set_config('search_path', callers_path, true),
@@ -90,18 +95,6 @@ fn script(migrations: &[Migration], schema: &str) -> String {
     format!("do {};\n", quoted(&body))
 }
 
-/// Returns a script that makes `outbox_role` the owner of the outbox tables. The script also grants `service_role` the
-/// privileges that a service needs. These include no DDL rights.
-#[must_use]
-pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
-    format!(
-        "set local brew.service_role = {}; set local brew.outbox_role = {};\n{}",
-        quoted(service_role),
-        quoted(outbox_role),
-        include_str!("../../sql/grant_roles.sql")
-    )
-}
-
 /// Runs the script from [`install_sql`]. Waits at most two seconds for each lock, and retries for up to five minutes if
 /// a table is in use.
 ///
@@ -118,9 +111,6 @@ pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&
 /// Describes each application table that one of Brew's tables shadows. This happens if the two tables have the same
 /// name, and Brew's `schema` comes first in some role's `search_path`. If that role uses the unqualified name, it gets
 /// Brew's table. The schema need not exist yet.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn hidden_tables(client: &Client, schema: &str) -> Result<Vec<String>, Error> {
     let rows =
         client.query_typed(include_str!("../../sql/hidden_tables.sql"), &[(&schema, Type::TEXT)]).await?;

@@ -13,9 +13,6 @@ fn missing_grants_sql(role: &str) -> String {
 }
 
 /// Returns a `GRANT` statement for each privilege that publishing needs and the current role lacks.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn missing_grants(client: &Client) -> Result<Vec<String>, Error> {
     let rows = client.query_typed(&missing_grants_sql("current_user"), &[]).await?;
     Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
@@ -48,6 +45,18 @@ pub fn grant_role_sql(role: &str, job: &str, url: &str, with_outbox: bool) -> St
         include_str!("../../sql/grant_role.sql")
     );
     format!("do {};\n", quoted(&body))
+}
+
+/// Returns a script that makes `outbox_role` the owner of the outbox tables. The script also grants `service_role` the
+/// privileges that a service needs. These include no DDL rights.
+#[must_use]
+pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
+    format!(
+        "set local brew.service_role = {}; set local brew.outbox_role = {};\n{}",
+        quoted(service_role),
+        quoted(outbox_role),
+        include_str!("../../sql/grant_roles.sql")
+    )
 }
 
 /// Runs a script of grants, and retries it while a table is in use.

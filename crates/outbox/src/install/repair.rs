@@ -11,7 +11,7 @@ use super::{
     expected::{INBOX, OUTBOX, SEQUENCE_IS_BEHIND},
     migrations::TIMER_GRANTS,
 };
-use crate::{Error, LANES, SHARDS, migrations, quote::quoted};
+use crate::{Error, SHARDS, lane::LANES, migrations, quote::quoted};
 
 pub(super) const IS_FOREIGN_TABLE: &str = include_str!("../../sql/is_foreign_table.sql");
 const FIXED_ROWS: [(&str, i16); 5] = [
@@ -23,18 +23,12 @@ const FIXED_ROWS: [(&str, i16); 5] = [
 ];
 
 /// Whether the search path has a table named `outbox` that Brew did not create.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn has_foreign_table(client: &Client) -> Result<bool, Error> {
     Ok(client.query_typed_one(IS_FOREIGN_TABLE, &[]).await?.try_get(0)?)
 }
 
 /// Whether the search path has an inbox and has never had an outbox, as after `migrate --inbox --no-outbox`. Returns
 /// false if another tool has dropped an outbox's tables, because the outbox's functions then still exist.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn is_inbox_only(client: &Client) -> Result<bool, Error> {
     let sql = "select to_regclass('processed_outbox_ids') is not null
                       and to_regclass('outbox_shard') is null and to_regproc('outbox_set_source') is null";

@@ -69,13 +69,11 @@ pub(super) struct Waits {
 }
 
 impl History {
-    /// Returns `None` before migration 0029.
-    pub(super) async fn load(client: &Client) -> Result<Option<Self>, Error> {
-        let sql = "select to_jsonb(control) -> 'maintenance' from outbox_control control";
-        let Some(row) = client.query_typed_opt(sql, &[]).await? else { return Ok(None) };
-        let stored: Option<Value> = row.try_get(0)?;
+    pub(super) async fn load(client: &Client) -> Result<Self, Error> {
+        let sql = "select maintenance from outbox_control where maintenance is not null";
+        let Some(row) = client.query_typed_opt(sql, &[]).await? else { return Ok(Self::default()) };
         // Another version's history may be unreadable. Starting again costs only a few short lock waits.
-        Ok(stored.map(|stored| serde_json::from_value(stored).unwrap_or_default()))
+        Ok(serde_json::from_value(row.try_get::<_, Value>(0)?).unwrap_or_default())
     }
 
     pub(super) async fn store(&self, client: &Client) -> Result<(), Error> {

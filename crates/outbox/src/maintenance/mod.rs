@@ -7,7 +7,7 @@
 //!
 //! A step that locks the table has a lock timeout and a statement timeout. If either timeout expires, the step is
 //! postponed to the next run, and the report gives the reason. No row is lost when a step is postponed, because the
-//! rows stay where they are until a run succeeds. Once the work is [`overdue`], each run waits longer for its lock.
+//! rows stay where they are until a run succeeds. Once the work is [`Overdue`], each run waits longer for its lock.
 
 mod days;
 mod history;
@@ -17,7 +17,7 @@ mod partitions;
 mod prune;
 mod run;
 
-pub use options::{LockPolicy, MaintenanceOptions};
+pub use options::MaintenanceOptions;
 pub use overdue::{Overdue, overdue_partitions, recent_overdue, store_overdue};
 pub(crate) use partitions::COLUMNS;
 pub use partitions::require_all_rows;
@@ -39,21 +39,12 @@ pub async fn maintain_partitions(
     client: &mut Client,
     options: MaintenanceOptions,
 ) -> Result<MaintenanceReport, Error> {
-    maintain(client, options, LockPolicy { max_lock_timeout_ms: 0, ..LockPolicy::default() }).await
-}
-
-/// Like [`maintain_partitions`], but follows `policy`.
-pub async fn maintain(
-    client: &mut Client,
-    options: MaintenanceOptions,
-    policy: LockPolicy,
-) -> Result<MaintenanceReport, Error> {
     let lock = "select pg_try_advisory_lock(hashtextextended('outbox upkeep', 0))";
     if !client.query_one(lock, &[]).await?.try_get::<_, bool>(0)? {
         return Ok(MaintenanceReport::default());
     }
 
-    let report = run_and_record(client, options, policy).await;
+    let report = run_and_record(client, options).await;
     let unlock = client.execute("select pg_advisory_unlock(hashtextextended('outbox upkeep', 0))", &[]).await;
     let report = report?;
     unlock?;
@@ -63,9 +54,8 @@ pub async fn maintain(
 async fn run_and_record(
     client: &mut Client,
     options: MaintenanceOptions,
-    policy: LockPolicy,
 ) -> Result<MaintenanceReport, Error> {
-    let mut run = Run::start(client, options, policy).await?;
+    let mut run = Run::start(client, options).await?;
     let steps = run_steps(client, &mut run).await;
     if let Err(error) = &steps {
         run.postpone(DEFAULT_PARTITION, Cause::Error, telemetry::chain(error));

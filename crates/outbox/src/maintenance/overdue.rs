@@ -72,14 +72,14 @@ impl Overdue {
             level: if may_heal { Level::Warning } else { Level::Problem },
             subject: String::new(),
             found,
-            fix: Some(fix.to_owned()),
+            fix: Some(fix.into()),
         }
     }
 }
 
-/// Reads only the catalogs and the history. Returns nothing before migration 0029, which adds the history.
+/// Reads only the catalogs and the history.
 pub async fn overdue_partitions(client: &Client, retention: Option<Duration>) -> Result<Vec<Overdue>, Error> {
-    let Some(history) = History::load(client).await? else { return Ok(Vec::new()) };
+    let history = History::load(client).await?;
     Ok(find(&history, &daily_partitions(client).await?, retention, clock(client).await?))
 }
 
@@ -126,8 +126,7 @@ pub async fn store_overdue(client: &Client, findings: &[Finding]) -> Result<(), 
 
 /// Returns the findings that a publisher has stored within the last 15 minutes.
 pub async fn recent_overdue(client: &Client) -> Result<Vec<Finding>, Error> {
-    let sql = "select stored -> 'overdue' from outbox_control control, to_jsonb(control) stored
-                where (stored ->> 'overdue_at')::timestamptz > now() - interval '15 minutes'";
+    let sql = "select overdue from outbox_control where overdue_at > now() - interval '15 minutes'";
     let Some(row) = client.query_typed_opt(sql, &[]).await? else { return Ok(Vec::new()) };
     Ok(serde_json::from_value(row.try_get::<_, Value>(0)?)?)
 }

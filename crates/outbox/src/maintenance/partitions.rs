@@ -202,7 +202,7 @@ async fn count_quickly(client: &mut Client, run: &Run, days: &[Date]) -> Result<
     Ok(rows)
 }
 
-/// Also finds the rows that an interrupted run, or version 1.3.0, has left in the tables of `days`.
+/// Also finds the rows that an interrupted run has left in the tables of `days`.
 async fn move_back(client: &Client, run: &mut Run, days: &BTreeSet<Date>) -> Result<(), Error> {
     let failure = run.report.left.last().map(|(_table, reason)| reason.clone());
 

@@ -174,12 +174,7 @@ async fn count_if_expired(
 /// Whether `table` has rows that `migrate --adopt` copied from an application's own outbox table. Returns false once an
 /// operator has allowed pruning them.
 async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError> {
-    // Read `keep_through_id` through `to_jsonb`, so that the query also works before the migration that adds the
-    // column.
-    let sql = format!(
-        "select from outbox_control c
-          where (to_jsonb(c) ->> 'keep_through_id')::bigint >= (select min(id) from {table})"
-    );
+    let sql = format!("select from outbox_control where keep_through_id >= (select min(id) from {table})");
     Ok(client.query_opt(&sql, &[]).await?.is_some())
 }
 

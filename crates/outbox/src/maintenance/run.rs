@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use database::internal::lasting_holder;
+use database::holders::lasting_holder;
 use time::OffsetDateTime;
 use tokio_postgres::{
     Client, Error as DbError, Transaction,
@@ -10,7 +10,7 @@ use tokio_postgres::{
 };
 
 use super::{
-    LockPolicy, MaintenanceOptions,
+    MaintenanceOptions,
     days::{clock, daily_partitions, partition_name},
     history::{Cause, CostlyFailure, History, Obstacle, Waits},
     overdue,
@@ -37,8 +37,8 @@ pub(super) struct Run {
     pub(super) history: History,
     /// Whether this run has moved rows to unattached tables. Their attach then gets the longest wait.
     pub(super) has_hidden_rows: bool,
-    /// The history before this run, or `None` if the outbox cannot store one.
-    stored: Option<History>,
+    /// The history before this run.
+    stored: History,
     waits: Waits,
     lock_wait: Duration,
     locking: Locking,
@@ -54,27 +54,22 @@ enum Locking {
 }
 
 impl Run {
-    pub(super) async fn start(
-        client: &Client,
-        options: MaintenanceOptions,
-        policy: LockPolicy,
-    ) -> Result<Self, Error> {
+    pub(super) async fn start(client: &Client, options: MaintenanceOptions) -> Result<Self, Error> {
         let now = clock(client).await?;
         let attached = daily_partitions(client).await?;
         let stored = History::load(client).await?;
-        let mut history = stored.clone().unwrap_or_default();
+        let mut history = stored.clone();
 
         // The chosen hour is the day's only chance, so all its work counts as overdue.
-        let utc_hour = u8::try_from(policy.utc_hour).ok();
-        let is_chosen_hour = utc_hour == Some(now.hour());
+        let is_chosen_hour = options.utc_hour == Some(now.hour());
         let is_overdue =
             is_chosen_hour || !overdue::find(&history, &attached, options.retention, now).is_empty();
-        let longest = Duration::from_millis(policy.max_lock_timeout_ms).max(options.lock_timeout);
+        let longest = options.max_lock_timeout.max(options.lock_timeout);
         let waits = Waits { usual: options.lock_timeout, longest };
         let lock_wait = if is_overdue { history.next_wait(waits, now) } else { waits.usual };
 
         let may_lock =
-            utc_hour.is_none() || is_chosen_hour || !attached.contains(&partition_name(now.date()));
+            options.utc_hour.is_none() || is_chosen_hour || !attached.contains(&partition_name(now.date()));
         if may_lock {
             history.obstacles.clear();
         }
@@ -101,7 +96,7 @@ impl Run {
             self.history.timeout = None;
         }
 
-        if self.stored.is_some_and(|stored| stored != self.history) {
+        if self.stored != self.history {
             self.history.store(client).await?;
         }
         Ok(self.report)

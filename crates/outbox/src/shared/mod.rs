@@ -1,19 +1,14 @@
 //! Lets a relay serve many outboxes in one database over a few shared connections. Each outbox has its own schema.
-//! These items are public only for the relay and the operator tools.
 
 mod schemas;
 mod sequences;
 
+use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
 
 use crate::{
     Error, SessionOptions,
     connection::{configure_session, connect_for_relay},
-};
-pub use crate::{
-    cdc::is_polling,
-    replicas::{announce_replica, observe_replicas, withdraw_replica},
-    session::ScanState,
 };
 pub use schemas::{Schemas, matching_schemas, outbox_outside_search_path};
 pub use sequences::{Sequence, moved_sequences};
@@ -24,7 +19,7 @@ pub(crate) const LOCK_TIMEOUT_SQL: &str = "lock_timeout = '1s'";
 /// Opens a connection that several outboxes will use in turn.
 ///
 /// # Errors
-/// Returns the same errors as [`connect`](crate::connect).
+/// Returns the same errors as [`connect_for_relay`].
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
     let client = connect_for_relay(options).await?;
     configure_session(&client, &format!("set {LOCK_TIMEOUT_SQL}")).await?;
@@ -32,11 +27,11 @@ pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
 }
 
 /// Points a shared connection at the outbox in `schema`. Postgres then plans the prepared statements again, for that
-/// outbox's tables. The connection must be [direct](crate::is_direct), and must not be in a transaction.
+/// outbox's tables. The connection must be [direct](crate::connection::is_direct), and must not be in a transaction.
 ///
 /// # Errors
 /// Returns an error if the statement fails. The connection must then be dropped.
 pub async fn use_schema(client: &Client, schema: &str) -> Result<(), Error> {
-    let schema = schema.replace('"', "\"\"");
-    Ok(client.batch_execute(&format!("set search_path = \"{schema}\"; set {LOCK_TIMEOUT_SQL}")).await?)
+    let schema = escape_identifier(schema);
+    Ok(client.batch_execute(&format!("set search_path = {schema}; set {LOCK_TIMEOUT_SQL}")).await?)
 }

@@ -14,9 +14,6 @@ pub enum Schemas {
 }
 
 /// Lists the schemas that match `pattern`, in which `*` stands for any text. System schemas never match.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn matching_schemas(client: &Client, pattern: &str, which: Schemas) -> Result<Vec<String>, Error> {
     let like = pattern.replace('\\', r"\\").replace('%', r"\%").replace('_', r"\_").replace('*', "%");
     let sql = include_str!("../../sql/matching_schemas.sql");
@@ -26,9 +23,6 @@ pub async fn matching_schemas(client: &Client, pattern: &str, which: Schemas) ->
 }
 
 /// Finds a schema that has an outbox and is not on the search path. It suggests that the URL lacks `?schema=`.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn outbox_outside_search_path(client: &Client) -> Result<Option<String>, Error> {
     let row = client.query_typed_one("select current_schemas(false)::text[]", &[]).await?;
     let search_path: Vec<String> = row.try_get(0)?;
