@@ -1,0 +1,120 @@
+//! The task that starts the restore check when it is due.
+
+use std::time::Duration;
+
+use messaging::{ConsumeMode, Group};
+use opentelemetry::KeyValue;
+use telemetry::{catalogue, metrics};
+use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use super::{Isolation, Rebuild, check, checkpoint::Checkpoints, store};
+use crate::recovery::{Error, Service};
+
+/// How often the monitor checks whether the database was restarted or restored. A failed restore check is retried at
+/// the same interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs the restore check after every restart or restore of the database. Between checks, it advances the checkpoint,
+/// which holds the Kafka offsets at which the next check starts reading.
+#[derive(Clone)]
+pub struct Monitor {
+    service: Service,
+    mode: ConsumeMode,
+    has_passed: watch::Sender<bool>,
+}
+
+impl Monitor {
+    /// Creates a monitor. `mode` must be the mode of the service's consumer.
+    #[must_use]
+    pub fn new(service: Service, mode: ConsumeMode) -> Self {
+        Self { service, mode, has_passed: watch::Sender::new(false) }
+    }
+
+    /// Waits until this process has seen the restore check pass once. Call it at start-up, so that the first
+    /// transactions are not refused by [`Fence::begin`].
+    pub async fn passed(&self) {
+        // The wait cannot fail, because `self` holds the sender and so keeps the channel open.
+        let _open = self.has_passed.subscribe().wait_for(|passed| *passed).await.is_ok();
+    }
+
+    /// Runs until `shutdown`. Failures are logged and retried.
+    ///
+    /// # Errors
+    /// Returns an error if the Kafka client settings are invalid.
+    pub async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
+        self.monitor(rebuild, None, shutdown).await
+    }
+
+    /// Runs as [`Self::run`] does, for a service with the setting `consumer.isolate_failures`.
+    #[doc(hidden)]
+    pub async fn run_with_isolation<R: Rebuild<Error: std::error::Error + 'static>>(
+        self,
+        rebuild: R,
+        isolates_failures: bool,
+        shutdown: CancellationToken,
+    ) -> Result<(), Error> {
+        let isolation: Isolation<R> = |error| database::internal::database_error(error);
+        self.monitor(rebuild, isolates_failures.then_some(isolation), shutdown).await
+    }
+
+    async fn monitor<R: Rebuild>(
+        self,
+        rebuild: R,
+        isolation: Option<Isolation<R>>,
+        shutdown: CancellationToken,
+    ) -> Result<(), Error> {
+        let group = Group::new(&self.service.kafka, &self.service.consumer.group)?;
+        let (mut checkpoints, mut checkpoint_due) = (Checkpoints::default(), Instant::now());
+        let monitor = async {
+            loop {
+                match self.poll(&group, &rebuild, isolation, &mut checkpoints, &mut checkpoint_due).await {
+                    Ok(()) | Err(Error::Superseded) => {}
+                    Err(error) => tracing::warn!(
+                        error = %database::reason(&error),
+                        "cannot compare the database with Kafka; retrying"
+                    ),
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        shutdown.run_until_cancelled(monitor).await;
+        Ok(())
+    }
+
+    async fn poll<R: Rebuild>(
+        &self,
+        group: &Group,
+        rebuild: &R,
+        isolation: Option<Isolation<R>>,
+        checkpoints: &mut Checkpoints,
+        checkpoint_due: &mut Instant,
+    ) -> Result<(), Error> {
+        let service = &self.service;
+        let state = store::load(&service.db, service.name).await?;
+        let label = [KeyValue::new("group", service.name)];
+        metrics::gauge(&catalogue::RESTORE_CHECK).record(f64::from(!state.passed), &label);
+        metrics::gauge(&catalogue::RESTORE_FINDINGS).record(state.open_findings as f64, &label);
+        if !state.passed {
+            // Normally, replay the input topics to their end instead of stopping at the committed offsets. Records past
+            // those offsets may also have been applied and then lost. That can happen because a running consumer can be
+            // ahead of its committed offsets, or because an operator has reset the offsets. The replay stops at the
+            // committed offsets in only two cases: if the database is new, or if the mode is `ConsumeMode::UntilIdle`
+            // (used by the lab tutorial). A service with `HAS_OUTSIDE_EFFECTS` replays to the end even in those two
+            // cases.
+            let is_new =
+                state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
+            let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
+            check::Check { service, group, rebuild, isolation, state: &state, replay_to_end }.run().await?;
+        }
+        self.has_passed.send_replace(true);
+
+        if state.passed && Instant::now() >= *checkpoint_due {
+            *checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
+            let checkpoint = checkpoints.next(service, group, state.checkpoint.as_ref()).await?;
+            store::save_checkpoint(&service.db, &state.incarnation, &checkpoint).await?;
+        }
+        Ok(())
+    }
+}
