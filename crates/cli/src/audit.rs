@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use cli_common::output::{line, note, printable, table};
 use comfy_table::ContentArrangement;
 use operations::audit::{self, Entry};
+use telemetry::output::{line, note, printable, table};
 
 use crate::outbox::OutboxSelector;
 

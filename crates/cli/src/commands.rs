@@ -4,8 +4,8 @@ use std::{path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
-use cli_common::{interrupt::Interrupt, output::note, profile::state_root};
-use local_dev::internal::{dev, local};
+use local_dev::{dev, interrupt::Interrupt, local, profile::state_root};
+use telemetry::output::note;
 
 use crate::{audit, console, dlq, end_offsets, inbox, outbox, publisher, shop, status, topics};
 
@@ -62,7 +62,7 @@ enum Command {
     Local(local::Command),
     #[cfg(feature = "lab")]
     #[command(flatten)]
-    Lab(lab::internal::Command),
+    Lab(lab::Command),
     /// Check that the databases, the topics and the payment ledger are consistent.
     ///
     /// Exit codes: 0 if all invariants hold, 1 if any is broken, 2 if some could not be checked.
@@ -159,7 +159,7 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
         Command::EndOffsets(args) => end_offsets::run(args).await,
         Command::Local(command) => local::run(command).await,
         #[cfg(feature = "lab")]
-        Command::Lab(command) => lab::internal::run(command).await,
+        Command::Lab(command) => lab::run(command).await,
         Command::Reconcile(args) => shop::reconcile::run(args).await,
         Command::Verify(args) => shop::verify::run(args).await,
         Command::Completions { shell } => {

@@ -4,8 +4,8 @@ use std::{convert::Infallible, net::SocketAddr, process::ExitCode, sync::Arc, ti
 
 use anyhow::Context;
 use brew_console::{Access, Options};
-use cli_common::{login::Login, output::note};
-use operations::Databases;
+use operations::{Databases, shop::login::Login};
+use telemetry::output::note;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},

@@ -3,8 +3,8 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use cli_common::output::{align_numbers, line, table};
 use serde_json::json;
+use telemetry::output::{align_numbers, line, table};
 
 use crate::target::Target;
 

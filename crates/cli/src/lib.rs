@@ -12,6 +12,7 @@ mod offer;
 mod outbox;
 mod publisher;
 mod selector;
+mod selftest;
 mod shop;
 mod status;
 mod target;
@@ -25,7 +26,7 @@ pub async fn main() -> ExitCode {
     match commands::run().await {
         Ok(code) => code,
         Err(error) => {
-            cli_common::output::note(format_args!("error: {error:#}"));
+            telemetry::output::note(format_args!("error: {error:#}"));
             commands::mention_dev_variables();
             ExitCode::FAILURE
         }

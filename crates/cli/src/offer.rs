@@ -1,6 +1,6 @@
 //! Offers the command that repairs what a reading command has shown.
 
-use cli_common::output::{note, printable};
+use telemetry::output::{note, printable};
 
 /// `purpose` completes the words "To ...", and says what the command gives up. The command ends the line, so that it
 /// can be copied. Standard output is for scripts, and stays as it is.

@@ -8,14 +8,14 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
-use cli_common::output::{line, note};
 use database::internal::url_from_environment;
-use local_dev::internal::{dev::Running, service_command};
+use local_dev::{dev::Running, service_command};
 use operations::{
     Database, Databases,
     internal::{Advisor, url_word},
 };
 use outbox::internal::shell_word;
+use telemetry::output::{line, note};
 
 use crate::{
     offer::offer,

@@ -1,12 +1,12 @@
 //! The options with which every operator command selects its databases. docs/operations/commands.md has their order.
 
 use anyhow::{Context, ensure};
-use cli_common::output::{note, printable};
 use database::{
     ConnectionString,
     internal::{is_same_database, url_from_environment},
 };
 use operations::{Database, Databases, internal::Advisor};
+use telemetry::output::{note, printable};
 
 use crate::target::{Target, is_same_server, own_databases};
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use brew_console::internal::{Finding, Report, check_once};
-use cli_common::output::{line, note, printable, verdict};
+use telemetry::output::{line, note, printable, verdict};
 
 use crate::{console::monitored_databases, outbox::PipelineSelector};
 

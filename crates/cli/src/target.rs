@@ -4,14 +4,13 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow};
-use cli_common::{
-    internal::DEFAULT_PROFILE,
-    profile::{Addresses, Profile, shop_servers},
-};
 use config::{Config, Environment, File, FileFormat};
 use database::{ConnectionString, internal::url_from_environment};
 use futures::future::join_all;
-use local_dev::internal::dev::Running;
+use local_dev::{
+    dev::Running,
+    profile::{Addresses, DEFAULT_PROFILE, Profile, shop_servers},
+};
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,

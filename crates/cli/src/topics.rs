@@ -2,16 +2,12 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use cli_common::{
-    internal::topic_name,
-    output::{line, note},
-    profile::kafka_options,
-};
 use database::internal::url_from_environment;
 use events::topic::dead_letter;
-use local_dev::internal::dev::Running;
+use local_dev::{arguments::topic_name, dev::Running, profile::kafka_options};
 use messaging::{Error, KafkaOptions, admin};
 use operations::topics::TopicNames;
+use telemetry::output::{line, note};
 use tokio::time::Instant;
 
 use crate::{selector::refuse_fallback, target::Target};

@@ -8,14 +8,14 @@ use std::{process::ExitCode, time::Instant};
 
 use anyhow::{Context, bail};
 use comfy_table::ContentArrangement;
-use operations::verify;
-
-use crate::{
-    findings,
-    local::{self, Profile, State},
-    output::{line, note, table, verdict},
-    steps,
+use local_dev::{
+    local::{self, State},
+    profile::Profile,
 };
+use operations::{shop::verify, verify};
+use telemetry::output::{line, note, table, verdict};
+
+use crate::steps;
 
 const MAX_COLUMNS: u16 = 100;
 
@@ -33,7 +33,7 @@ pub struct Args {
     #[arg(long, env = "BREW_ORDER_SERVICE")]
     order_service: Option<String>,
     #[command(flatten)]
-    login: crate::login::Login,
+    login: operations::shop::login::Login,
 }
 
 struct Step {
@@ -75,7 +75,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (log, setting, findings) =
         local::with_servers(&profile, async |state| run_steps(&state, &args).await).await?;
     show(&log, &setting);
-    findings::show(&findings);
+    line(verify::summary(&findings));
     Ok(conclude(
         &log,
         "the crash left duplicates, each event took effect once, and every order finished",

@@ -5,12 +5,10 @@
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]
 
 pub mod bench;
+mod commands;
 pub mod demo;
 pub mod dual_write;
-#[doc(hidden)]
-pub mod internal;
 pub mod load;
-pub mod local;
 #[cfg_attr(target_os = "linux", path = "resources/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "resources/unsupported.rs")]
 mod resources;
@@ -20,6 +18,4 @@ pub mod shop;
 pub mod steps;
 pub mod trace;
 
-pub use cli_common::{findings, interrupt, login, output, selftest};
-#[doc(hidden)]
-pub use local_dev::internal::dev;
+pub use commands::{Command, run};

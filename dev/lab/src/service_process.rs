@@ -3,13 +3,12 @@
 use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
+use local_dev::service_command;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use tokio::process::{Child, Command};
-
-pub(crate) use local_dev::internal::service_command;
 
 /// A running service. Dropping it kills the process.
 pub(crate) struct ServiceProcess {

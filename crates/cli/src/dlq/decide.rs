@@ -4,16 +4,15 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use cli_common::output::{line, note, printable};
 use messaging::DeadLetter;
 use operations::{
     dead_letters::{Queue, position},
     internal::{Entry, batches},
 };
-
-use crate::{attribution::Attribution, force::Force, selector::announce_change};
+use telemetry::output::{line, note, printable};
 
 use super::QueueSelector;
+use crate::{attribution::Attribution, force::Force, selector::announce_change};
 
 #[derive(Args)]
 pub(crate) struct Decision {

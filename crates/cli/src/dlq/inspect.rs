@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use cli_common::output::{field, line, note, printable, table};
 use comfy_table::{ColumnConstraint, ContentArrangement};
 use events::{Place, header};
 use messaging::{DeadLetter, read_from};
@@ -14,11 +13,11 @@ use operations::{
 };
 use outbox::internal::shell_word;
 use serde_json::json;
+use telemetry::output::{field, line, note, printable, table};
 use tokio::time::timeout;
 
-use crate::{offer::offer, target::Target};
-
 use super::QueueSelector;
+use crate::{offer::offer, target::Target};
 
 const COLUMNS: [&str; 9] = [
     "dead letter topic",

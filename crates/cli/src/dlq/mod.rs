@@ -8,8 +8,8 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use cli_common::output::{note, printable};
 use operations::dead_letters::{self, Discovery, Filter, Queue};
+use telemetry::output::{note, printable};
 
 use crate::{
     force::Force,

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use cli_common::output::{line, note};
+use telemetry::output::{line, note};
 
 use super::QueueSelector;
 use crate::{attribution::Attribution, selector::announce_change};

@@ -1,11 +1,11 @@
 //! The hints and the offered repairs that end the output of `brewctl inbox status`.
 
-use cli_common::output::{note, printable};
 use operations::internal::{
     ConsumerStatus, GroupState, SimilarGroup,
     watches::{Registration, Watch},
 };
 use outbox::internal::shell_word;
+use telemetry::output::{note, printable};
 
 use super::watch::{options_of, repeated};
 use crate::offer::offer;

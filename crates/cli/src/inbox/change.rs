@@ -3,7 +3,6 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use cli_common::output::{line, note, printable};
 use operations::{
     Database,
     actions::{Action, Outcome},
@@ -13,6 +12,7 @@ use operations::{
     },
 };
 use serde_json::json;
+use telemetry::output::{line, note, printable};
 
 use super::selector::{Consumer, ConsumerSelector};
 use crate::attribution::Attribution;

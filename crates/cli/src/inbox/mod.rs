@@ -9,10 +9,9 @@ mod watch;
 
 use std::process::ExitCode;
 
-use cli_common::selftest::consumer;
 use operations::{actions::Action, internal::Control};
 
-use crate::target::Target;
+use crate::{selftest::consumer, target::Target};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {

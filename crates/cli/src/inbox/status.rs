@@ -3,7 +3,6 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use cli_common::output::{field, line, note, printable, table};
 use comfy_table::ContentArrangement;
 use operations::{
     Database, Pool,
@@ -15,6 +14,7 @@ use operations::{
     },
 };
 use serde::Serialize;
+use telemetry::output::{field, line, note, printable, table};
 use tokio::time::timeout;
 
 use super::{advice::Advice, selector::ConsumerSelector};

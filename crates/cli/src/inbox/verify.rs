@@ -7,7 +7,6 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use cli_common::output::{line, printable};
 use events::Place;
 use messaging::{Group, KafkaOptions, admin};
 use operations::{
@@ -20,6 +19,7 @@ use operations::{
     },
     timestamp,
 };
+use telemetry::output::{line, printable};
 
 use crate::{
     offer::offer,

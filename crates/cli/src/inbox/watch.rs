@@ -4,16 +4,14 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
-use cli_common::{
-    internal::topic_name,
-    output::{line, note, printable},
-};
 use events::header;
+use local_dev::arguments::topic_name;
 use operations::{
     Databases,
     internal::{EmptyInbox, register_watch, watches::Registration},
 };
 use outbox::internal::shell_word;
+use telemetry::output::{line, note, printable};
 
 use crate::{
     attribution::Attribution,

@@ -4,8 +4,8 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use cli_common::output::{line, note, printable};
 use outbox::internal::connector::{self, Acceptance, Skip};
+use telemetry::output::{line, note, printable};
 
 use super::OutboxSelector;
 use crate::{attribution::Attribution, selector::announce_change};

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use cli_common::output::{field, line};
 use serde_json::json;
+use telemetry::output::{field, line};
 
 use super::OutboxSelector;
 

@@ -3,13 +3,13 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use cli_common::output::{line, note, printable};
 use operations::{
     Databases,
     actions::Kind,
     find::{DEFAULT_DEPTH, Event, Search, find},
     internal::{EventState, open_calls},
 };
+use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep};
 
 use super::PipelineSelector;

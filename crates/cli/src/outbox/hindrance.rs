@@ -1,12 +1,12 @@
 //! Finds out why an outbox is not being published, for `brewctl outbox status`.
 
-use cli_common::output::{line, printable};
 use operations::{Database, internal::Advisor};
 use outbox::{
     Gauges,
     internal::{pause_reason, recent_kafka_problem, waiting_topics},
     shared::observe_replicas,
 };
+use telemetry::output::{line, printable};
 use tokio_postgres::Client;
 
 use crate::offer::offer;

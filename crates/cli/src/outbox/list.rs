@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
-use cli_common::output::{line, note, printable};
 use operations::{
     Pool,
     list::{MAX_LIMIT, Query, Row, STATES, list},
 };
+use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep};
 
 use super::OutboxSelector;

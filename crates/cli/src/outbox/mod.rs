@@ -20,7 +20,6 @@ use ::outbox::{
     internal::{shell_word, superseded_topics},
 };
 use clap::{Args, Subcommand};
-use cli_common::selftest;
 use messaging::KafkaOptions;
 use operations::{
     Database, Databases,
@@ -33,6 +32,7 @@ use crate::{
     selector::{
         INBOX_URL, OUTBOX_URL, Selector, announce_change, require_among, with_added_services, with_inboxes,
     },
+    selftest,
     target::Target,
 };
 

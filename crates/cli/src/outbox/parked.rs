@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use ::outbox::{Action, Parked, RowSelector, internal::shell_word};
 use anyhow::Context;
 use clap::Args;
-use cli_common::output::{line, note, printable, table};
 use comfy_table::ContentArrangement;
 use events::internal::SendFailure;
 use operations::internal::reroute_objection;
 use serde_json::json;
+use telemetry::output::{line, note, printable, table};
 use tokio_postgres::Client;
 
 use super::OutboxSelector;

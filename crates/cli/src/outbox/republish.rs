@@ -3,9 +3,9 @@
 use std::{process::ExitCode, time::SystemTime};
 
 use clap::ArgGroup;
-use cli_common::output::line;
 use operations::timestamp;
 use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
+use telemetry::output::line;
 
 use super::OutboxSelector;
 use crate::{attribution::Attribution, force::Force};
@@ -52,7 +52,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     selection.until = args.until;
     let mut client = args.selector.open_to_change().await?;
     if is_spill(&client).await? {
-        cli_common::output::note(NO_STORED_ROWS);
+        telemetry::output::note(NO_STORED_ROWS);
     }
     ::outbox::require_unambiguous_ids(&client, &selection).await?;
     args.force.check(args.selector.objection(&client, &selection)).await?;

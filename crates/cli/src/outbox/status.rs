@@ -4,7 +4,6 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::ensure;
-use cli_common::output::{align_numbers, line, note, printable, table};
 use futures::{StreamExt, stream};
 use operations::{
     Database,
@@ -15,6 +14,7 @@ use outbox::{
     internal::{connector, lingering_writer, recent_overdue, retained},
 };
 use serde_json::json;
+use telemetry::output::{align_numbers, line, note, printable, table};
 
 use super::{OutboxSelector, hindrance::Hindrance};
 

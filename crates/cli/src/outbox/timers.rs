@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use cli_common::output::{line, note, printable, table};
 use operations::timestamp;
 use outbox::internal::timers::{self, Timer};
 use serde_json::{Value, json};
+use telemetry::output::{line, note, printable, table};
 
 use super::OutboxSelector;
 use crate::attribution::Attribution;

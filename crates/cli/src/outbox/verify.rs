@@ -5,12 +5,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use cli_common::output::{line, note, printable};
 use humantime::format_rfc3339_micros;
 use operations::{
     timestamp,
     verify::outbox::{Report, Window, verify},
 };
+use telemetry::output::{line, note, printable};
 
 use super::OutboxSelector;
 

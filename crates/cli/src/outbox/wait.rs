@@ -3,10 +3,10 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use cli_common::output::{line, note, printable};
 use database::ConnectionString;
 use operations::internal::Outstanding;
 use outbox::shared::{Schemas, matching_schemas, outbox_outside_search_path};
+use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{OutboxSelector, PipelineSelector};

@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use cli_common::output::{line, note, table};
 use operations::shop::client::{Orders, status_name, status_text, trace_id};
 use proto::order::v1::{
     CancelOrderRequest, GetOrderRequest, ListOrdersRequest, Order, OrderLine, PlaceOrderRequest,
     WatchOrderRequest,
 };
 use serde_json::{Value as Json, json};
+use telemetry::output::{line, note, table};
 use tonic::Code;
 
 #[derive(Args)]
@@ -19,7 +19,7 @@ pub(crate) struct OrderArgs {
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051", global = true)]
     order_service: String,
     #[command(flatten)]
-    login: cli_common::login::Login,
+    login: operations::shop::login::Login,
     /// Print JSON, for scripts. `watch` prints one document per line.
     #[arg(long, global = true)]
     json: bool,

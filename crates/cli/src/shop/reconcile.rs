@@ -5,14 +5,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use cli_common::{
-    output::{line, note},
-    profile::{Profile, shop_servers},
-};
+use local_dev::profile::{Profile, shop_servers};
 use operations::{
     shop::reconcile::{self, Item, Report},
     timestamp,
 };
+use telemetry::output::{line, note};
 
 use crate::{attribution::Attribution, offer::offer, target::Target};
 

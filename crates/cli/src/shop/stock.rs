@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use cli_common::output::line;
 use proto::inventory::v1::{ListStockRequest, RestockRequest};
 use serde_json::json;
+use telemetry::output::line;
 
 #[derive(Args)]
 pub(crate) struct StockArgs {
@@ -14,7 +14,7 @@ pub(crate) struct StockArgs {
     #[arg(long, env = "BREW_INVENTORY_SERVICE", default_value = "http://127.0.0.1:50052", global = true)]
     inventory_service: String,
     #[command(flatten)]
-    login: cli_common::login::Login,
+    login: operations::shop::login::Login,
     /// Print JSON, for scripts.
     #[arg(long, global = true)]
     json: bool,

@@ -3,15 +3,12 @@
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use cli_common::{
-    findings::{exit_code, show},
-    output::line,
-    profile::{Profile, shop_servers},
-};
+use local_dev::profile::{Profile, shop_servers};
 use operations::shop::{
     Servers,
-    verify::{Finding, WaitLimits, audit_until_settled, check_acknowledged},
+    verify::{Finding, WaitLimits, audit_until_settled, check_acknowledged, exit_code, summary},
 };
+use telemetry::output::line;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -43,7 +40,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if args.json {
         line(serde_json::to_string_pretty(&findings)?);
     } else {
-        show(&findings);
+        line(summary(&findings));
     }
     Ok(exit_code(&findings))
 }

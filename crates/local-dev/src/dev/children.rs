@@ -15,13 +15,14 @@ use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
+use telemetry::output::note;
 use tokio::{
     process::{Child, Command},
     time::{Instant, sleep},
 };
 
 use super::{POLL_INTERVAL, workspace::Workspace};
-use crate::{local::Process, output::note};
+use crate::local::Process;
 
 const APPLICATION: &str = "the application";
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

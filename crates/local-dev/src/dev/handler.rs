@@ -3,10 +3,10 @@
 use std::fmt;
 
 use anyhow::{Context, anyhow, ensure};
-use cli_common::internal::topic_name;
 use reqwest::Url;
 
 use super::APPLICATION;
+use crate::arguments::topic_name;
 
 /// What one receiver reads, and where it posts.
 pub(super) struct Handler {

@@ -9,13 +9,13 @@ mod workspace;
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use cli_common::internal::topic_name;
 use messaging::admin;
 use operations::{
     Database, Pool,
     internal::{EmptyInbox, consumer_statuses, register_watch, watches::Registration, watches_in},
     topics::{PARTITIONS, TopicNames},
 };
+use telemetry::output::note;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{sleep, timeout},
@@ -23,16 +23,18 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
+    arguments::topic_name,
     interrupt::Interrupt,
-    local::{self, kafka_options, port_or_free},
-    output::note,
+    local::{self, port_or_free},
+    profile::kafka_options,
 };
 use children::Children;
 use handler::{Handler, Reader};
 use programs::Programs;
 use servers::{Addresses, Given};
-pub use workspace::Running;
 use workspace::{CONSOLE_URL, Workspace};
+
+pub use workspace::Running;
 
 /// The name of the local database, of a new outbox, and of the default consumer.
 const APPLICATION: &str = "app";

@@ -3,14 +3,14 @@
 use std::{ffi::OsString, process::Stdio};
 
 use anyhow::{Context, ensure};
-use cli_common::internal::spring_variables;
 use database::internal::{DEV_URL, plain_url};
+use telemetry::output::note;
 use tokio::process::Command;
 
 use super::{APPLICATION, handler::Handler, servers::Addresses, workspace::TOKEN};
 use crate::{
-    output::note,
     service_command::{ONLY_ERRORS, service_command},
+    spring::spring_variables,
 };
 
 /// The warnings that a developer must act on. A failed delivery already has its own line.

@@ -4,13 +4,11 @@ use std::{io::IsTerminal, net::IpAddr};
 
 use anyhow::{Context, anyhow, ensure};
 use database::ConnectionString;
+use telemetry::output::note;
 use tokio_util::sync::CancellationToken;
 
 use super::{APPLICATION, ensure_not_stopped, workspace::Workspace};
-use crate::{
-    local::{self, own},
-    output::note,
-};
+use crate::local::{self, own};
 
 /// The servers that the user's variables name.
 pub(super) struct Given {

@@ -9,15 +9,15 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use cli_common::{
-    internal::spring_variables,
-    profile::{Profile, state_root},
-};
 use database::internal::{DEV_URL, plain_url};
 use uuid::Uuid;
 
 use super::servers::Addresses;
-use crate::local::own;
+use crate::{
+    local::own,
+    profile::{Profile, state_root},
+    spring::spring_variables,
+};
 
 pub(super) const TOKEN: &str = "BREW__HANDLER__TOKEN";
 pub(super) const CONSOLE_URL: &str = "BREW_CONSOLE_URL";

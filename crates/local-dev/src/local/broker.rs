@@ -4,8 +4,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use messaging::EmbeddedBroker;
+use telemetry::output::line;
 
-use crate::{interrupt::Interrupt, output::line};
+use crate::interrupt::Interrupt;
 
 const PREFIX: &str = "embedded broker at ";
 

@@ -3,15 +3,15 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, bail, ensure};
+use telemetry::output::note;
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::output::note;
-
 use super::{
-    Profile, State,
+    State,
     process::{START_TIMEOUT, port_or_free, runs},
 };
+use crate::profile::Profile;
 
 /// The Compose file that users copy. Only its servers are started from here.
 const BUNDLED_FILE: &str = include_str!("../../../../docs/quickstart/compose.yaml");

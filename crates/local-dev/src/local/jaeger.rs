@@ -1,13 +1,13 @@
 //! Finds an external Jaeger, or starts one in Docker.
 
 use anyhow::{Context, bail};
-
-use crate::output::note;
+use telemetry::output::note;
 
 use super::{
-    Profile, compose,
+    compose,
     state::{Jaeger, JaegerKind, OTLP},
 };
+use crate::profile::Profile;
 
 /// Uses the Jaeger at `JAEGER_URL` and `OTEL_EXPORTER_OTLP_ENDPOINT`, or else starts one in Docker.
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Jaeger> {

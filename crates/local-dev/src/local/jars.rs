@@ -7,8 +7,7 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use nix::unistd::{AccessFlags, access};
-
-use crate::output::note;
+use telemetry::output::note;
 
 pub(crate) const VERSION: &str = "4.1.0";
 /// The version of log4j's slf4j binding to download. Kafka's distribution includes this binding. Kafka's Maven POMs do
@@ -31,7 +30,7 @@ pub(super) struct MissingTool;
 pub(crate) async fn get() -> anyhow::Result<PathBuf> {
     check_java().await.context(MissingTool)?;
 
-    let root = cli_common::profile::state_root();
+    let root = crate::profile::state_root();
     std::fs::create_dir_all(&root)?;
     let folder = root.canonicalize()?.join(format!("kafka-{VERSION}"));
     if folder.join(COMPLETE).exists() {

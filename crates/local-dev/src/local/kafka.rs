@@ -12,14 +12,14 @@ use anyhow::{Context, bail};
 use messaging::admin;
 use nix::sys::signal::Signal;
 use operations::topics::{PARTITIONS, TopicNames};
-
-use crate::output::note;
+use telemetry::output::note;
 
 use super::{
-    Profile, broker, compose, jars, kafka_options,
+    broker, compose, jars,
     process::{Process, free_port, port_or_free},
     state::{Kafka, KafkaKind},
 };
+use crate::profile::{Profile, kafka_options};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

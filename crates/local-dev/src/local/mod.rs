@@ -19,13 +19,10 @@ use std::{ffi::OsString, process::ExitCode};
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use nix::sys::statvfs::statvfs;
+use telemetry::output::{line, note};
 
-use crate::{
-    interrupt::Interrupt,
-    output::{line, note},
-};
+use crate::{interrupt::Interrupt, profile::Profile};
 
-pub(crate) use cli_common::profile::{Profile, kafka_options};
 pub(crate) use process::{Process, port_or_free};
 pub use process::{free_port, runs};
 pub use state::State;

@@ -8,9 +8,10 @@ use std::path::Path;
 use anyhow::{Context, bail};
 
 use super::{
-    Process, Profile, State, compose, kafka, postgres,
+    Process, State, compose, kafka, postgres,
     state::{KafkaKind, Postgres, PostgresKind},
 };
+use crate::profile::Profile;
 
 pub(crate) struct Server {
     /// For Postgres, the URL of the maintenance database.

@@ -18,14 +18,14 @@ use operations::{
     connect,
     shop::{DATABASES, existing_databases},
 };
-
-use crate::output::note;
+use telemetry::output::note;
 
 use super::{
-    Profile, compose,
+    compose,
     process::{Process, port_or_free},
     state::{Postgres, PostgresKind, State},
 };
+use crate::profile::Profile;
 
 /// The name of the server's log file in the profile's folder.
 pub(super) const LOG: &str = "postgres.log";

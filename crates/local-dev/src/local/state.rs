@@ -6,11 +6,11 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use cli_common::profile::{Addresses, Profile};
 use operations::shop::Servers;
 use serde::{Deserialize, Serialize};
 
 use super::process::Process;
+use crate::profile::{Addresses, Profile};
 
 /// The environment variable that holds the URL of the OpenTelemetry span collector.
 pub(super) const OTLP: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";

@@ -4,8 +4,7 @@
 
 use messaging::Ends;
 use serde::Serialize;
-
-use crate::output::note;
+use telemetry::output::note;
 
 use super::{
     Args,

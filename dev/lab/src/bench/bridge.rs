@@ -7,6 +7,7 @@ use std::{path::Path, time::Duration};
 use anyhow::ensure;
 use messaging::Ends;
 use serde::Serialize;
+use telemetry::output::note;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
@@ -15,7 +16,7 @@ use super::{
     environment::{Environment, Part, TIMEOUT},
     services::{migrate, start_publisher},
 };
-use crate::{load::pgbench, output::note};
+use crate::load::pgbench;
 
 const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -9,8 +9,10 @@ use std::{
 
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
+use local_dev::local::free_port;
 use messaging::Ends;
 use serde::Serialize;
+use telemetry::output::note;
 use tokio::{process::Command, time::sleep};
 use tokio_postgres::Client;
 
@@ -22,7 +24,7 @@ use super::{
     seed::fill,
     services::{create_outbox, start_publisher},
 };
-use crate::{local::free_port, output::note, resources::cpu_s, service_process::ServiceProcess};
+use crate::{resources::cpu_s, service_process::ServiceProcess};
 
 /// The outbox has this many times `--events` rows, which gives two million by default.
 const ROWS_PER_EVENT: u64 = 10;

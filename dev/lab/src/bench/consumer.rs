@@ -7,13 +7,8 @@ use events::OrderId;
 use messaging::Producer;
 use nix::sys::signal::Signal;
 use serde::Serialize;
+use telemetry::output::note;
 use tokio_postgres::Client;
-
-use crate::{
-    output::note,
-    sample_orders::{MENU, order_created},
-    service_process::ServiceProcess,
-};
 
 use super::{
     Args,
@@ -23,6 +18,10 @@ use super::{
     environment::{Environment, Part, TIMEOUT},
     meter::{Measurement, Meter, wait_for_quiet},
     services::migrate,
+};
+use crate::{
+    sample_orders::{MENU, order_created},
+    service_process::ServiceProcess,
 };
 
 /// The number of events per round is `--events` divided by this number. A consumer is slower than a publisher, so fewer

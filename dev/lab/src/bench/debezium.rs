@@ -2,6 +2,7 @@
 
 use std::{path::Path, process::Stdio};
 
+use local_dev::local::free_port;
 use tokio::process::Command;
 use tokio_postgres::Client;
 
@@ -10,7 +11,7 @@ use super::{
     environment::{Environment, Part},
     services::start_publisher,
 };
-use crate::{local::free_port, service_process::ServiceProcess};
+use crate::service_process::ServiceProcess;
 
 const CONVERTERS: &str = "key.converter=org.apache.kafka.connect.storage.StringConverter
                           value.converter=org.apache.kafka.connect.storage.StringConverter";

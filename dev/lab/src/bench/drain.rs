@@ -9,9 +9,8 @@ use nix::{
     unistd::Pid,
 };
 use serde::Serialize;
+use telemetry::output::note;
 use tokio_postgres::Client;
-
-use crate::{output::note, resources::peak_resident_mb, service_process::ServiceProcess};
 
 use super::{
     Args,
@@ -22,6 +21,7 @@ use super::{
     seed::fill,
     services::{create_outbox, start_publisher},
 };
+use crate::{resources::peak_resident_mb, service_process::ServiceProcess};
 
 const ROWS_PER_TRANSACTION: usize = 10;
 

@@ -6,6 +6,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::ValueEnum;
 use events::topic;
+use local_dev::{
+    local::{self, State},
+    profile::{Profile, kafka_options},
+};
 use messaging::{
     KafkaOptions,
     admin::{self, TopicSpec},
@@ -16,13 +20,9 @@ use nix::{
 };
 use operations::database_url;
 use serde::Serialize;
+use telemetry::output::note;
 use tokio_postgres::Client;
 use uuid::Uuid;
-
-use crate::{
-    local::{self, Profile, State, kafka_options},
-    output::note,
-};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -35,11 +35,8 @@ use std::{
 
 use anyhow::Context;
 use clap::ValueEnum;
-
-use crate::{
-    interrupt::Interrupt,
-    output::{line, note},
-};
+use local_dev::interrupt::Interrupt;
+use telemetry::output::{line, note};
 
 use baselines::{FetchAndMark, Produce};
 use correctness::Checked;
@@ -178,7 +175,7 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         note("this is a debug build, so its results are not meaningful; `make bench` uses a release build");
     }
     let (jars, poller) = (args.debezium_jars.as_deref(), args.go_poller.as_deref());
-    let pgbench = crate::local::runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
+    let pgbench = local_dev::local::runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
     let bridge_jars = args.tool_for(Measure::Bridge, jars, "--debezium-jars")?;
     let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?.or(args.tool_for(
         Measure::Connector,

@@ -4,6 +4,7 @@
 use std::{path::Path, process::Stdio};
 
 use serde::Serialize;
+use telemetry::output::note;
 use tokio::process::Command;
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
     environment::{Environment, Part},
     latency::Latency,
 };
-use crate::{output::note, service_process::ServiceProcess};
+use crate::service_process::ServiceProcess;
 
 /// The outbox that a team would write itself: six columns, and an index on the pending rows.
 pub(super) const PLAIN_OUTBOX: &str = "

@@ -18,9 +18,8 @@ use order_service::{
 };
 use sea_orm::DatabaseConnection;
 use serde::Serialize;
+use telemetry::output::note;
 use tokio::sync::watch;
-
-use crate::output::note;
 
 use super::{
     Args,

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use comfy_table::Table;
 use serde::Serialize;
 use serde_json::json;
-
-use crate::output::{align_numbers, line, table, verdict};
+use telemetry::output::{align_numbers, line, table, verdict};
 
 use super::{
     append::AppendCost,

@@ -3,10 +3,10 @@
 use std::process::Stdio;
 
 use anyhow::{Context, bail};
-
-use crate::service_process::{ServiceProcess, service_command};
+use local_dev::service_command;
 
 use super::environment::{Environment, Part};
+use crate::service_process::ServiceProcess;
 
 /// Starts a publisher with the `extra` settings, for the outbox of the benchmark scenario `part`.
 pub(crate) fn start_publisher(

@@ -3,6 +3,7 @@
 use anyhow::Context;
 use operations::{client::Server, verify::audit_until_settled};
 use serde::Serialize;
+use telemetry::output::note;
 
 use super::{
     Args,
@@ -11,7 +12,6 @@ use super::{
 };
 use crate::{
     load::{self, Plan, Run},
-    output::note,
     shop, steps,
 };
 

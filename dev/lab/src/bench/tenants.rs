@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use messaging::{Received, follow};
 use serde::Serialize;
+use telemetry::output::note;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
@@ -25,7 +26,6 @@ use super::{
     seed::payload,
     services::{migrate, start_publisher},
 };
-use crate::output::note;
 
 const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
 /// The number of outboxes is `--events` divided by this number, which gives 500 by default.

@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use local_dev::local::State;
 use operations::{
     client::Server,
     verify::{Finding, WaitLimits, audit_until_settled},
 };
+use telemetry::output::note;
 
+use super::StepLog;
 use crate::{
-    local::State,
-    output::note,
     shop::{self, WatchedOrder},
     steps,
 };
-
-use super::StepLog;
 
 /// The maximum wait for the shop to finish all orders.
 const SETTLE_LIMITS: WaitLimits =

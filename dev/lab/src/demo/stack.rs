@@ -5,17 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use operations::client::Server;
-
-use crate::{
-    findings,
-    local::{Profile, State},
-    output::{line, note},
-    shop::WatchedOrder,
-    trace,
-};
+use local_dev::{local::State, profile::Profile};
+use operations::{client::Server, shop::verify};
+use telemetry::output::{line, note};
 
 use super::{StepLog, conclude, saga, show};
+use crate::{shop::WatchedOrder, trace};
 
 /// The maximum wait for an order's spans. Services export spans every 5 s.
 const SPANS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,7 +33,7 @@ pub(super) async fn run(order_service: &Server) -> anyhow::Result<ExitCode> {
 
     show(&log, &[format!("stack     {order_service}")]);
     if state.is_some() {
-        findings::show(&findings);
+        line(verify::summary(&findings));
     } else {
         note("not verified: DATABASE_URL and KAFKA_BROKERS are not set");
     }

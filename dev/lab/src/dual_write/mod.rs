@@ -7,14 +7,15 @@ use std::{os::unix::process::ExitStatusExt, process::ExitCode};
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
+use local_dev::{
+    local::{self, State},
+    profile::Profile,
+};
 use nix::sys::signal::Signal;
 use operations::{shop::ORDERS, verify::audit};
+use telemetry::output::{line, note, table, verdict};
 
-use crate::{
-    local::{self, Profile, State},
-    output::{line, note, table, verdict},
-    steps,
-};
+use crate::steps;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WriteOrder {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use events::{Event, OrderId, header, topic};
+use local_dev::profile::kafka_options;
 use messaging::{Headers, Producer, Record};
 use tokio::time::Instant;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::{local::kafka_options, sample_orders::order_created};
-
 use super::WriteOrder;
+use crate::sample_orders::order_created;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

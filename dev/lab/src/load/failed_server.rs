@@ -1,9 +1,8 @@
 //! Names the server behind an error, because a driver reports only "connection closed".
 
 use database::ConnectionString;
+use local_dev::local::State;
 use operations::Error;
-
-use crate::local::State;
 
 /// Returns `error` unchanged unless it comes from Postgres or Kafka.
 pub(super) fn name(error: anyhow::Error, state: Option<&State>) -> anyhow::Error {

@@ -10,27 +10,28 @@ mod usage;
 
 use std::{process::ExitCode, time::Duration};
 
+use local_dev::{
+    local::State,
+    profile::{Profile, kafka_options},
+};
 use operations::{
     client::Server,
-    shop::{CONSUMERS, ORDERS},
+    shop::{CONSUMERS, ORDERS, verify},
     verify::{WaitLimits, audit_until_settled},
 };
 use serde::Serialize;
 use serde_json::json;
+use telemetry::output::{align_numbers, line, note, table};
 
-use crate::{
-    findings,
-    local::{Profile, State, kafka_options},
-    output::{align_numbers, line, note, table},
-    shop::{self, Shop},
-};
+use crate::shop::{self, Shop};
 use completion::{Completion, Window};
+use place::{Acceptance, place_orders};
+use usage::{Meter, Usage};
+
 pub(crate) use pgbench::pgbench;
 pub(crate) use place::Plan;
-use place::{Acceptance, place_orders};
 pub(crate) use seed::store_orders;
 pub(crate) use traffic::Traffic;
-use usage::{Meter, Usage};
 
 /// The maximum wait for the shop to finish its orders.
 pub(crate) const SETTLE_LIMITS: WaitLimits =
@@ -44,7 +45,7 @@ pub struct Args {
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051")]
     order_service: String,
     #[command(flatten)]
-    login: crate::login::Login,
+    login: operations::shop::login::Login,
     /// Start a shop on the local Postgres and Kafka for this run, instead of using a running one.
     #[arg(long)]
     shop: bool,
@@ -158,7 +159,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
                 for (status, count) in &totals.orders_by_status {
                     line(format_args!("orders {status}={count}"));
                 }
-                findings::show(findings);
+                line(verify::summary(findings));
             }
             None => note("not verified: --no-verify is set, or Postgres and Kafka are not configured"),
         }
@@ -168,7 +169,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     Ok(match verified {
         _ if run.acceptance.failed > 0 => ExitCode::FAILURE,
-        Some((_, findings)) => findings::exit_code(&findings),
+        Some((_, findings)) => verify::exit_code(&findings),
         None => ExitCode::SUCCESS,
     })
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use local_dev::local::State;
 use reqwest::Url;
+use telemetry::output::note;
 use tokio::process::Command;
-
-use crate::{local::State, output::note};
 
 const MAX_SECONDS: u64 = 20;
 

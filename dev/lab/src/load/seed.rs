@@ -8,13 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use futures::future::try_join_all;
+use local_dev::{local::State, profile::kafka_options};
 use messaging::Group;
 use operations::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS};
-
-use crate::{
-    local::{State, kafka_options},
-    output::note,
-};
+use telemetry::output::note;
 
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(1800);
 

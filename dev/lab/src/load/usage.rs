@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use local_dev::local::State;
 use operations::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS};
 use serde::Serialize;
 use tokio_postgres::Client;
 
 use crate::{
-    local::State,
     resources::{cpu_s, family_cpu_s, peak_resident_mb},
     shop::Shop,
 };

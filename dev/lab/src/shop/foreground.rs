@@ -2,11 +2,8 @@
 
 use std::process::ExitCode;
 
-use crate::{
-    interrupt::Interrupt,
-    local::Profile,
-    output::{line, note},
-};
+use local_dev::{interrupt::Interrupt, profile::Profile};
+use telemetry::output::{line, note};
 
 use super::services::{open, prepare};
 

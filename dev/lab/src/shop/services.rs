@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
+use local_dev::{
+    local::{State, free_port},
+    profile::Profile,
+};
 use operations::{
     database_url,
     shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check},
 };
 
-use crate::{
-    local::{Profile, State, free_port},
-    service_process::ServiceProcess,
-    steps,
-};
+use crate::{service_process::ServiceProcess, steps};
 
 /// The number of publisher replicas. It is more than one, so that the replicas have to divide each outbox's shards
 /// between them.

@@ -4,10 +4,12 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt};
+use local_dev::interrupt::Interrupt;
+use operations::shop::login::Login;
+use telemetry::output::line;
 use tokio::{io::AsyncWriteExt, time::MissedTickBehavior};
 
 use super::customers::Customers;
-use crate::{interrupt::Interrupt, login::Login, output::line};
 
 /// How long to keep retrying an order that is not accepted. The retries must outlast a database failover.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(300);

@@ -6,19 +6,15 @@ use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use futures::StreamExt;
+use local_dev::{local::State, profile::Profile};
 use operations::{
     client::Server,
-    shop::ORDERS,
+    shop::{ORDERS, verify},
     verify::{WaitLimits, audit_until_settled},
 };
 use proto::inventory::v1::RestockRequest;
+use telemetry::output::{line, note};
 use tokio::sync::Mutex;
-
-use crate::{
-    findings,
-    local::{Profile, State},
-    output::{line, note},
-};
 
 use super::{
     customers::Customers,
@@ -113,9 +109,9 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     for (status, count) in &totals.orders_by_status {
         line(format_args!("orders {status}={count}"));
     }
-    findings::show(&findings);
+    line(verify::summary(&findings));
     shop.into_inner().close().await?;
-    Ok(findings::exit_code(&findings))
+    Ok(verify::exit_code(&findings))
 }
 
 async fn pause_orders_outbox(state: &State, paused: bool) -> anyhow::Result<()> {

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use local_dev::{local::State, profile::kafka_options};
 use messaging::admin;
 use operations::topics::{self, PARTITIONS, TopicNames};
-
-use crate::local::{State, kafka_options};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for reading a topic. If a crashed publisher has left a Kafka transaction open, the read blocks until

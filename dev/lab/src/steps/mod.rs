@@ -10,17 +10,15 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Subcommand;
+use local_dev::{local::State, profile::Profile};
+use telemetry::output::line;
 
-use crate::{
-    local::{Profile, State},
-    output::line,
-};
+use kafka::{committed_records, topic_create};
+use tables::db_init;
 
 pub(crate) use kafka::end_offsets;
-use kafka::{committed_records, topic_create};
 pub(crate) use orders::run_service;
 pub(crate) use service::{Delivery, chaos_kill_publisher, run_consumer, run_publisher};
-use tables::db_init;
 pub(crate) use tables::{db_count, dup_count, outbox_count, outbox_pending};
 
 #[derive(Subcommand)]

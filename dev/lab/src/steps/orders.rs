@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use local_dev::local::State;
 use operations::client::{Orders, Server};
 
+use super::service;
 use crate::{
-    local::State,
     sample_orders::{MENU, order_request},
     service_process::ServiceProcess,
 };
-
-use super::service;
 
 /// Starts order-service, places `count` orders and stops it. Returns a summary line.
 pub(crate) async fn run_service(state: &State, count: u32) -> anyhow::Result<String> {

@@ -6,17 +6,17 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use local_dev::{local::State, service_command};
 use nix::sys::signal::Signal;
 use operations::{
     database_url,
     shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS},
 };
+use telemetry::output::line;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
 };
-
-use crate::{local::State, output::line, service_process::service_command};
 
 /// The delivery guarantee for order-service's outbox.
 #[derive(clap::Args)]

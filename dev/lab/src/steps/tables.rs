@@ -1,11 +1,10 @@
 //! The steps of the lab tutorial that create and query the services' databases.
 
+use local_dev::local::State;
 use operations::{
     connect,
     shop::{DATABASES, INVENTORY, ORDERS, existing_databases},
 };
-
-use crate::local::State;
 
 use super::service;
 

@@ -6,15 +6,15 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use local_dev::{
+    local::{self, State},
+    profile::Profile,
+};
+use telemetry::output::{line, note};
 use tokio::process::Command;
 
-use crate::{
-    local::{self, Profile, State},
-    output::{line, note},
-    shop,
-};
-
 use super::{Args, Jaeger};
+use crate::shop;
 
 #[derive(clap::Args)]
 pub struct DemoArgs {

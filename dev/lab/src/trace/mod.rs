@@ -14,12 +14,12 @@ use std::{
 
 use anyhow::bail;
 use serde_json::{Value as Json, json};
+use telemetry::output::{line, note, printable, verdict};
 
-use crate::output::{line, note, printable, verdict};
+use jaeger::{Span, Trace};
 
 pub use demo::{DemoArgs, demo};
 pub use jaeger::Jaeger;
-use jaeger::{Span, Trace};
 
 /// The wait between two queries to Jaeger. Services export their spans every few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

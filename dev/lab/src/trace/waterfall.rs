@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::output::{printable, verdict};
+use telemetry::output::{printable, verdict};
 
 use super::jaeger::{Span, Trace};
 

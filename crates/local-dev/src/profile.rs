@@ -8,7 +8,8 @@ use messaging::KafkaOptions;
 use operations::shop::{DATABASES, Servers};
 use serde::de::DeserializeOwned;
 
-use crate::internal::DEFAULT_PROFILE;
+/// The default of `--profile`.
+pub const DEFAULT_PROFILE: &str = "lab";
 
 /// Selects a profile, which is a named local environment with its own Postgres and Kafka. Several profiles can run at
 /// the same time.

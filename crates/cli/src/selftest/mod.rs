@@ -9,8 +9,7 @@ mod writer;
 use std::process::ExitCode;
 
 use serde_json::json;
-
-use crate::output::{line, note, table, verdict};
+use telemetry::output::{line, note, table, verdict};
 
 #[derive(clap::Args)]
 pub struct Args {

@@ -1,16 +1,9 @@
-//! Items that only Brew's own crates use. They can change in any release.
+//! Passes the servers' addresses to an application that uses Spring Boot.
 
 use std::collections::BTreeMap;
 
 use database::ConnectionString;
 use reqwest::Url;
-
-/// Parses an argument that is a topic's name, or becomes part of one.
-pub fn topic_name(name: &str) -> Result<String, &'static str> {
-    events::topic::is_name(name)
-        .then(|| name.to_owned())
-        .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
-}
 
 /// The variables from which Spring Boot takes its servers. Only one database host over TCP is translated.
 pub fn spring_variables(database_url: &str, brokers: &str) -> BTreeMap<&'static str, String> {
@@ -39,6 +32,3 @@ fn jdbc_url(database: &ConnectionString) -> Option<String> {
     }
     Some(format!("jdbc:{url}"))
 }
-
-/// The default of `--profile`.
-pub const DEFAULT_PROFILE: &str = "lab";

@@ -7,7 +7,10 @@ use events::{Place, header, internal::RawRecord};
 use handler_protocol::{batch, is_rejection, single};
 use messaging::internal::Verbatim;
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, header::CONTENT_TYPE, redirect::Policy};
-use telemetry::internal::{excerpt, read_limited};
+use telemetry::{
+    internal::{excerpt, read_limited},
+    output::{note, printable},
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -17,7 +20,6 @@ use super::{
     STEP_TIMEOUT,
     records::{Event, KEY},
 };
-use crate::output::{note, printable};
 
 const RETRY_WAIT: Duration = Duration::from_millis(200);
 /// A framework can refuse a few requests while it starts.

@@ -17,13 +17,14 @@ mod records;
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
+use local_dev::{interrupt::Interrupt, spring::spring_variables};
 use messaging::KafkaOptions;
+use telemetry::output::note;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use super::{Check, show};
-use crate::{internal::spring_variables, interrupt::Interrupt, output::note};
 use handler::Handler;
 use program::Program;
 use records::{Event, Topic};
