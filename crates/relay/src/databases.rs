@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use database::ConnectionString;
-use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
+use futures::stream::{self, FuturesUnordered, StreamExt};
 use outbox::internal::LockPolicy;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -14,6 +14,7 @@ use crate::{
     driver,
     notify_listener::listen,
     options::check_rules,
+    report::add_reports,
     shared::{Database, OTHER_CONNECTIONS, tenants},
 };
 
@@ -86,26 +87,6 @@ pub async fn run_all(
     }
     let running = databases.into_iter().map(|group| run_database(group, &shared, &shutdown));
     add_reports(Report::default(), FuturesUnordered::from_iter(running)).await
-}
-
-/// Adds the reports of the relays that end to `total`. An unfinished repair is returned last, because dropping the
-/// other relays would lose their repairs too.
-pub(crate) async fn add_reports(
-    mut total: Report,
-    mut ended: impl Stream<Item = Result<Report, Error>> + Unpin,
-) -> Result<Report, Error> {
-    let mut unrepaired = None;
-    while let Some(report) = ended.next().await {
-        match report {
-            Err(error @ Error::LateCopies(_)) => {
-                if let Some(earlier) = unrepaired.replace(error) {
-                    tracing::error!("{earlier}");
-                }
-            }
-            report => total.add(report?),
-        }
-    }
-    unrepaired.map_or(Ok(total), Err)
 }
 
 fn validate(Setup { source, options, .. }: &Setup) -> Result<(), Error> {

@@ -10,7 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Config, Delivery, Error, Mode, Report, TurnError, cdc, connector, drift, exactly_once, gauges,
-    late_copies, maintenance, metrics, polling, presence::registered, seeded_bugs, timers, tracker::Tracker,
+    late_copies, maintenance, metrics, polling, presence::registered, requeue_scan, seeded_bugs, timers,
+    tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -68,7 +69,7 @@ async fn run_tasks(setup: &Config, shutdown: &CancellationToken) -> Result<Repor
         never = gauges::record_status(setup), if is_forever => match never {},
         never = timers::run(setup), if is_forever => match never {},
         never = drift::watch(setup), if is_forever => match never {},
-        never = gauges::scan_for_late_rows(setup), if is_forever => match never {},
+        never = requeue_scan::scan_for_late_rows(setup), if is_forever => match never {},
         never = maintenance::in_slow_round(setup), if is_forever && setup.shared.upkeep.enabled => match never {},
     }
 }

@@ -1,6 +1,4 @@
-//! Records the outbox and CDC gauges. Also searches for pending rows that the workers have missed. Workers start to
-//! fetch at an id called the watermark, so they never find a pending row with a lower id. This module requeues such
-//! rows, so that they are published.
+//! Records the outbox and CDC gauges.
 
 use std::{
     convert::Infallible,
@@ -18,9 +16,6 @@ use crate::Config;
 
 /// The minimum wait between two checks of the outbox's status, which update the gauges.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
-/// The interval between searches for pending rows below the watermark. Postgres stores the time of the last search, so
-/// only one replica searches per interval.
-const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// After each check of the outbox's status, the relay waits at least this many times as long as the check took. This
 /// limits the load on Postgres when the check is slow. The check keeps getting slower while another session's old
 /// snapshot prevents vacuuming. Only the faster of the last two checks counts, because one may have waited for a lock.
@@ -171,38 +166,6 @@ fn record(setup: &Config, values: [f64; STATUS_GAUGES.len()]) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
     for (metric, value) in STATUS_GAUGES.into_iter().zip(values) {
         metrics::gauge(metric).record(value, &label);
-    }
-}
-
-/// Periodically requeues the pending rows below the watermark.
-pub(crate) async fn scan_for_late_rows(setup: &Config) -> Infallible {
-    let (source, session) = (&setup.source.name, setup.options.direct_session(&setup.source));
-    tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
-    loop {
-        let found = async {
-            let mut borrowed = setup.database.maintenance.client(&session).await?;
-            let late = outbox::requeue_late_rows(&mut borrowed.client, SCAN_INTERVAL).await?;
-            borrowed.give_back();
-            Ok::<_, outbox::Error>(late)
-        };
-        match found.await {
-            Ok(0) => {}
-            Ok(late) => {
-                tracing::warn!(
-                    source,
-                    late,
-                    "requeued pending rows found below the watermark: see docs/outbox/writers.md"
-                );
-            }
-            Err(error) => {
-                tracing::warn!(
-                    source,
-                    error = telemetry::chain(&error),
-                    "failed to search for pending rows below the watermark"
-                );
-            }
-        }
-        tokio::time::sleep(setup.round_wait(SCAN_INTERVAL / 4)).await;
     }
 }
 

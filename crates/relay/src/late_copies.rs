@@ -13,12 +13,12 @@ use outbox::{
     internal::{RowTopics, newest_of_keys, store_repair, topics_of},
 };
 use runtime::UnsavedWork;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
-use crate::{Config, Delivery, Error, TurnError};
+use crate::{
+    Config, Delivery, Error, TurnError,
+    suspects::{SuspectRows, Suspects},
+};
 
 const MAX_SUSPECTS: usize = 100_000;
 /// After this many rounds, an unfinished repair logs a warning, and starts again together with any newer suspects.
@@ -34,16 +34,6 @@ const DECIDER: Decider<'static> = Decider {
     who: "publisher",
     why: "an old event may have followed the newest event of its key on a compacted topic",
 };
-
-pub(crate) type Suspects = watch::Sender<SuspectRows>;
-
-/// The suspects that wait for their repair.
-#[derive(Default)]
-pub(crate) struct SuspectRows {
-    ids: BTreeSet<i64>,
-    topics: BTreeSet<String>,
-    unsaved: Option<UnsavedWork>,
-}
 
 /// A batch on its way to Kafka, or a repair in progress. Unless it is confirmed, its rows become suspects when it is
 /// dropped.

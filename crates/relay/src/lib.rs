@@ -11,6 +11,7 @@ mod connector;
 mod databases;
 mod drift;
 mod driver;
+mod error;
 mod exactly_once;
 mod gauges;
 #[doc(hidden)]
@@ -25,37 +26,32 @@ mod polling;
 mod presence;
 mod publish;
 mod records;
+mod report;
+mod requeue_scan;
 mod seeded_bugs;
 mod setup;
 mod shared;
+mod source;
 mod state_log;
+mod suspects;
 mod timers;
 mod tracker;
 mod turn;
+mod upkeep_options;
+mod worker;
 
 pub use outbox::Wake;
 
-pub use compat::{Worker, run, run_with_format};
+pub use compat::{run, run_with_format};
 pub use databases::{SharedOptions, run_all};
-pub use maintenance::{UpkeepOptions, upkeep};
-pub use options::{Delivery, Options, Source, Target, WantedMode};
+pub use error::Error;
+pub use maintenance::upkeep;
+pub use options::{Options, Target};
 pub use records::RecordFormat;
+pub use report::Report;
 use setup::Config;
-pub use setup::{Mode, Report, Setup};
+pub use setup::{Mode, Setup};
+pub use source::{Delivery, Source, WantedMode};
 pub use turn::{Observer, Published, Turn, TurnError};
-
-/// An error that stops the relay. A failed iteration is a [`TurnError`] instead, and is retried.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The settings are invalid. There is one message for each violated rule. In [`Mode::UntilDrained`], this includes
-    /// a URL that leads to no usable outbox, or to a stopped stream.
-    #[error("invalid relay settings: {}", .0.join("; "))]
-    Options(Vec<String>),
-    /// The relay of the named source may have sent old events after newer ones. It stopped, and could neither repair
-    /// their keys in time nor leave that to another replica.
-    #[error("sources.{0}: a key of a compacted topic may end on an old event: run `brewctl outbox verify`")]
-    LateCopies(String),
-    /// A worker panicked, which indicates a bug.
-    #[error("a relay worker panicked")]
-    Panicked(#[from] tokio::task::JoinError),
-}
+pub use upkeep_options::UpkeepOptions;
+pub use worker::Worker;

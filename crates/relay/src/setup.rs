@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use crate::{
     Observer, Options, SharedOptions, Source, Target,
     connector::Connector,
-    late_copies::Suspects,
     shared::{Database, schema_of},
     state_log::StateLog,
+    suspects::Suspects,
 };
 
 /// When a relay stops.
@@ -24,22 +24,6 @@ pub enum Mode {
     Forever,
     /// The relay stops when the outbox has no pending rows.
     UntilDrained,
-}
-
-/// The totals of a run.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Report {
-    /// The number of rows that the broker acknowledged.
-    pub published: usize,
-    /// The number of iterations that failed and were retried.
-    pub failed_turns: usize,
-}
-
-impl Report {
-    pub(crate) fn add(&mut self, other: Self) {
-        self.published += other.published;
-        self.failed_turns += other.failed_turns;
-    }
 }
 
 /// Everything needed to publish one outbox.

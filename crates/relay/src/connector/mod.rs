@@ -6,13 +6,14 @@
 
 pub(crate) mod event;
 mod sender;
+mod source;
 pub(crate) mod spilled;
 mod stream;
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use outbox::internal::{
-    connector::{Definition, Leader, awaits_connector, take_over},
+    connector::{Leader, awaits_connector, take_over},
     own_schema,
 };
 use telemetry::internal::Repeats;
@@ -20,25 +21,13 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Config, Error, Mode, Report, gauges::StreamGauges, metrics, polling};
-use stream::Ended;
+pub use source::Connector;
+use stream::{Ended, health_part};
 
 /// How often a replica tries to become the leader, also after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A stream that keeps failing sends its last batch again each time, so its retries slow down to this interval.
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
-
-/// A source in connector mode.
-#[derive(Debug)]
-pub struct Connector {
-    /// The slot, the publication and the tables.
-    pub definition: Definition,
-    /// The name that a new spill gets.
-    pub outbox_name: String,
-    /// Maps rows to events.
-    pub router: Arc<dyn event::Router>,
-    /// The settings of new topics. Without groups, the broker decides whether it creates a missing topic.
-    pub topic_groups: Vec<messaging::internal::TopicGroup>,
-}
 
 enum Takeover {
     Done,
@@ -185,8 +174,4 @@ fn report_failure(setup: &Config, error: &outbox::Error, errors: &Repeats) {
     }
     metrics::count_failure(&setup.source.name, "outbox");
     setup.health.not_ready(health_part(setup), &error);
-}
-
-fn health_part(setup: &Config) -> String {
-    format!("stream of {}", setup.source.name)
 }

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     event::{Event, Router},
-    health_part,
     sender::Sender,
     spilled,
 };
@@ -345,4 +344,8 @@ impl<'a> Stream<'a> {
 fn remove_acked<T>(items: &mut Vec<T>, is_acked: &[bool]) {
     let mut acks = is_acked.iter();
     items.retain(|_| acks.next() != Some(&true));
+}
+
+pub(super) fn health_part(setup: &Config) -> String {
+    format!("stream of {}", setup.source.name)
 }

@@ -26,11 +26,10 @@ use std::{
 };
 
 use messaging::Producer;
-use outbox::Session;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
-pub(crate) use pool::{Lease, Pool, schema_of};
+pub(crate) use pool::{Connections, Lease, Pool, schema_of};
 use watcher::Watcher;
 
 /// The number of connections per database that are reserved for work other than publishing. The watcher, `LISTEN`,
@@ -42,13 +41,6 @@ pub(crate) const OTHER_CONNECTIONS: usize = 4;
 /// because Postgres plans every statement again for the next schema.
 const ROUND_PER_OUTBOX: Duration = Duration::from_millis(500);
 const LONGEST_ROUND: Duration = Duration::from_secs(60);
-
-/// What a polling worker borrows.
-pub(crate) struct Connections {
-    pub(crate) session: Session,
-    /// `None` until a worker has had rows to send on this session.
-    pub(crate) producer: Option<Producer>,
-}
 
 /// The shared state of the outboxes whose URLs differ only in their schema.
 pub(crate) struct Database {

@@ -8,14 +8,13 @@ use std::{
 };
 
 use database::ConnectionString;
-use outbox::{Error, SessionOptions, shared};
+use messaging::Producer;
+use outbox::{Error, Session, SessionOptions, shared};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
 use tokio_postgres::Client;
-
-use super::Connections;
 
 /// An unused connection is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,6 +22,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// outbox and back would make Postgres plan every statement twice. Other outboxes get a reserved connection only if the
 /// pool is exhausted.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
+
+/// What a polling worker borrows.
+pub(crate) struct Connections {
+    pub(crate) session: Session,
+    /// `None` until a worker has had rows to send on this session.
+    pub(crate) producer: Option<Producer>,
+}
 
 /// A pooled value that contains a Postgres connection.
 pub(crate) trait Pooled {

@@ -10,7 +10,7 @@ use outbox::shared::{Schemas, matching_schemas};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Config, Error, Mode, Report, driver, gauges};
+use crate::{Config, Error, Mode, Report, driver, gauges, report::add_reports};
 
 /// How often the schemas are listed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ pub(crate) async fn run(
         }
     }
     let ended = stream::poll_fn(|context| relays.poll_join_next(context));
-    crate::databases::add_reports(total, ended.map(|ended| ended?.1)).await
+    add_reports(total, ended.map(|ended| ended?.1)).await
 }
 
 async fn next_list(

@@ -1,0 +1,44 @@
+//! Lets a test drive the publish loop step by step.
+
+use std::sync::Arc;
+
+use runtime::Health;
+
+use crate::{
+    Config, Mode, Observer, Options, Setup, SharedOptions, Source, Target, Turn, TurnError, Wake,
+    polling::Polling, publish, shared::Database,
+};
+
+/// A polling worker that the caller drives one iteration at a time.
+pub struct Worker(publish::Worker<Polling>);
+
+impl Worker {
+    /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
+    #[must_use]
+    pub fn new(source: Source, target: Target, options: Options, observer: Option<Observer>) -> Self {
+        let database = Arc::new(Database::new(&source.name, false, 1));
+        let (mode, health, wake) = (Mode::Forever, Health::default(), Wake::default());
+        let setup = Setup { source, target, options, observer, mode, health, wake };
+        let setup = Config::new(setup, &SharedOptions::default(), database);
+        let strategy = Polling::single(&setup);
+        Self(publish::Worker::new(setup, strategy))
+    }
+
+    /// Publishes one batch. If the future is cancelled, its records may be sent again.
+    ///
+    /// # Errors
+    /// Returns a [`TurnError`] if the iteration fails. The next call reconnects if necessary.
+    pub async fn drain_once(&mut self) -> Result<Turn, TurnError> {
+        self.0.iterate().await
+    }
+
+    /// Whether a rejected row has a retry scheduled. Returns false if the database cannot be reached.
+    pub async fn waits(&self) -> bool {
+        self.0.has_scheduled_retries().await
+    }
+
+    /// Closes the Kafka producer and the Postgres connection.
+    pub async fn close(self) {
+        self.0.close().await;
+    }
+}
