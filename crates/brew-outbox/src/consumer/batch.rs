@@ -1,8 +1,8 @@
 //! The consumer loop, which decodes each batch and applies it in the transaction of `transaction.rs`.
 
 use std::{
-    sync::{Arc, OnceLock},
-    time::Instant,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
 use inbox::internal::OldHolds;
@@ -16,93 +16,14 @@ use super::{
     Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received,
     catch_up::CatchUp,
     failure::Cause,
-    isolation::LockTimeout,
+    handler::{BatchHandler, Decoded, Outcome},
+    isolation::{Isolation, LockTimeout},
     transaction::{Attempt, Transacted},
 };
 use crate::CancellationToken;
 
-/// A handler that applies a whole batch of events in one transaction, so it can use one statement for all of them.
-#[expect(async_fn_in_trait, reason = "the loop is generic, so it is Send wherever the handler is")]
-pub trait BatchHandler {
-    /// The decoded payload.
-    type Event;
-
-    /// The value that [`Self::apply`] passes to [`Self::committed`]. Usually `()`.
-    type Output;
-
-    /// Whether [`Self::apply`] might ignore a failed SQL statement and return `Ok`. If true, the consumer runs one
-    /// extra query per batch to detect that the transaction was aborted.
-    const MAY_IGNORE_ERRORS: bool = true;
-
-    /// Decodes a record's payload. Returns `None` if the consumer should ignore the record.
-    ///
-    /// # Errors
-    /// If the record can never be applied, returns an error that gives the reason. The record then becomes a dead
-    /// letter.
-    fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Self::Event>, String>;
-
-    /// Begins the transaction of a batch, at the database's default isolation level. If the transaction later has a
-    /// serialization failure, the batch is retried.
-    ///
-    /// # Errors
-    /// Returns an error if the transaction cannot start. The consumer then retries the batch.
-    async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
-        db.begin().await
-    }
-
-    /// Applies events that this consumer has not applied before.
-    ///
-    /// # Errors
-    /// After any error, the transaction is rolled back. After [`Failure::dead_letter`], the consumer splits the batch
-    /// in half and retries, until it has isolated the event that fails.
-    async fn apply(
-        &self,
-        tx: &DatabaseTransaction,
-        batch: Batch<'_, Self::Event>,
-    ) -> Result<Self::Output, Failure>;
-
-    /// Called after the transaction has committed, and before the Kafka offsets are stored. `outcomes` covers
-    /// duplicates as well as new events. `output` is the result of [`Self::apply`], or `None` if no event was new.
-    fn committed(&self, _output: Option<Self::Output>, _outcomes: &[Outcome<'_>]) {}
-}
-
-/// The new events of a batch.
-#[non_exhaustive]
-pub struct Batch<'a, E> {
-    /// The events with their envelopes. There is at least one, and the events of each aggregate are in order.
-    pub events: &'a [(&'a Envelope, &'a E)],
-    /// Whether the previous attempt at this batch conflicted with another transaction. If so, a handler that normally
-    /// reads rows without locking them can lock them first, to avoid a second conflict.
-    pub after_conflict: bool,
-    pub(super) working_types: &'a OnceLock<Vec<&'static str>>,
-}
-
-impl<E> Batch<'_, E> {
-    /// Names the event types whose usual work this batch has done. By default, every success shows that its type works.
-    #[doc(hidden)]
-    pub fn set_working_types(&self, event_types: Vec<&'static str>) {
-        self.working_types.get_or_init(|| event_types);
-    }
-}
-
-/// The result of processing one record.
-#[non_exhaustive]
-pub struct Outcome<'a> {
-    /// The event's ids, type and aggregate.
-    pub envelope: &'a Envelope,
-    /// The record's topic, partition and offset.
-    pub place: &'a Place,
-    /// Whether the event was applied, skipped as a duplicate, or blocked by an earlier dead letter of its aggregate.
-    pub accepted: &'a Accepted,
-}
-
-pub(super) struct Decoded<E> {
-    pub(super) envelope: Envelope,
-    pub(super) event: E,
-    pub(super) place: Place,
-    pub(super) first_place: Place,
-    pub(super) redriven_from: Option<Place>,
-}
+/// The delays between the attempts of an event in a draining consumer. Its other records wait meanwhile.
+const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 
 impl Consumer {
     /// Consumes records and passes their events to `handler`. Unlike [`Self::run`], it does not create the dead-letter
@@ -212,6 +133,61 @@ impl Consumer {
         Ok(progress)
     }
 
+    /// The caller splits the batch after an [`ApplyError::Data`], and dead-letters a single record.
+    pub(super) async fn apply_or_isolate<H: BatchHandler>(
+        &self,
+        handler: &H,
+        records: &[Arc<Option<Decoded<H::Event>>>],
+        steps: &[Step],
+        mode: ConsumeMode,
+    ) -> Result<Progress, BatchError> {
+        let is_running = mode == ConsumeMode::Forever;
+        let mut quick_delays = QUICK_DELAYS.into_iter();
+        loop {
+            let lock_timeout = self.isolation.as_deref().filter(|_| is_running).map(Isolation::lock_timeout);
+            let failure = match self.apply(handler, records, steps, lock_timeout).await {
+                Ok(progress) => return Ok(progress),
+                Err(failure) => failure,
+            };
+
+            let culprit = match failure.cause {
+                Cause::EventError => Some(Culprit::Event),
+                Cause::InvalidData if is_running && self.invalid_data_waits => Some(Culprit::Event),
+                Cause::Reported(culprit) if is_running => Some(culprit),
+                Cause::InvalidData | Cause::Reported(_) | Cause::Other => None,
+            };
+            let (Some(isolation), Some(culprit)) = (&self.isolation, culprit) else {
+                return Err(failure.error.into());
+            };
+            if culprit == Culprit::Lock && lock_timeout == Some(LockTimeout::Normal) {
+                isolation.evidence.record_lock_timeout(Instant::now());
+            }
+            let reason = failure.error.reason();
+
+            let [record] = records else {
+                log_event_error(records, reason);
+                return Err(ApplyError::Data(reason.clone()).into());
+            };
+            let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else {
+                return Err(failure.error.into());
+            };
+            if is_running {
+                return Err(BatchError::Event {
+                    event_type: envelope.event_type.clone(),
+                    culprit,
+                    reason: reason.clone(),
+                });
+            }
+
+            log_event_error(records, reason);
+            let streaks = &isolation.streaks;
+            match quick_delays.next().filter(|_| !streaks.failures().has_bad_key(envelope, first_place)) {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => return Err(streaks.judge(envelope, first_place, reason).into()),
+            }
+        }
+    }
+
     /// Applies `records` and takes `steps` in one transaction.
     pub(super) async fn apply<H: BatchHandler>(
         &self,
@@ -304,6 +280,19 @@ impl Consumer {
         .await;
         noted.map_err(|error| Failure::from(error).error)
     }
+}
+
+/// The consumer loop does not log a split, so an error that then passes would go unnoticed.
+fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &Reason) {
+    let mut events = records.iter().flat_map(Arc::as_ref);
+    let trace_id = events.find_map(|one| one.envelope.trace.get(header::TRACEPARENT)?.split('-').nth(1));
+
+    tracing::warn!(
+        %error,
+        trace_id,
+        records = records.len(),
+        "failed to apply the batch; isolating the event"
+    );
 }
 
 /// Adds the outbox id and the source if Brew has published the record under this event id. The inbox may know the event

@@ -16,7 +16,7 @@ use inbox::internal::held_offsets;
 use messaging::{HeldBack, Offsets, Progress, RangeReader, Received, Step, internal::check_after};
 use tokio::time::{Instant, timeout_at};
 
-use super::{BatchHandler, Consumer, Failure, Place, batch::Decoded};
+use super::{BatchHandler, Consumer, Failure, Place, handler::Decoded};
 
 /// No transaction starts after this time, because the member's other records wait meanwhile.
 const TIME_LIMIT: Duration = Duration::from_secs(10);

@@ -14,10 +14,8 @@ use messaging::{
 };
 use telemetry::Reason;
 
-use super::{BatchHandler, ConsumeMode, Consumer, batch::Decoded, failure::Cause, streaks::Streaks};
+use super::{handler::Decoded, streaks::Streaks};
 
-/// The delays between the attempts of an event in a draining consumer. Its other records wait meanwhile.
-const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the handler of a running consumer that isolates failures waits for a lock.
@@ -42,7 +40,7 @@ impl LockTimeout {
 #[derive(Default)]
 pub(super) struct Isolation {
     pub(super) evidence: Arc<Evidence>,
-    streaks: Streaks,
+    pub(super) streaks: Streaks,
 }
 
 impl Isolation {
@@ -61,7 +59,7 @@ impl Isolation {
         events.iter().for_each(|one| failures.record_success(&one.envelope, &one.first_place));
     }
 
-    fn lock_timeout(&self) -> LockTimeout {
+    pub(super) fn lock_timeout(&self) -> LockTimeout {
         if self.evidence.has_blocking_lock(Instant::now()) { LockTimeout::Brief } else { LockTimeout::Normal }
     }
 
@@ -72,74 +70,4 @@ impl Isolation {
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
     }
-}
-
-impl Consumer {
-    /// The caller splits the batch after an [`ApplyError::Data`], and dead-letters a single record.
-    pub(super) async fn apply_or_isolate<H: BatchHandler>(
-        &self,
-        handler: &H,
-        records: &[Arc<Option<Decoded<H::Event>>>],
-        steps: &[Step],
-        mode: ConsumeMode,
-    ) -> Result<Progress, BatchError> {
-        let is_running = mode == ConsumeMode::Forever;
-        let mut quick_delays = QUICK_DELAYS.into_iter();
-        loop {
-            let lock_timeout = self.isolation.as_deref().filter(|_| is_running).map(Isolation::lock_timeout);
-            let failure = match self.apply(handler, records, steps, lock_timeout).await {
-                Ok(progress) => return Ok(progress),
-                Err(failure) => failure,
-            };
-
-            let culprit = match failure.cause {
-                Cause::EventError => Some(Culprit::Event),
-                Cause::InvalidData if is_running && self.invalid_data_waits => Some(Culprit::Event),
-                Cause::Reported(culprit) if is_running => Some(culprit),
-                Cause::InvalidData | Cause::Reported(_) | Cause::Other => None,
-            };
-            let (Some(isolation), Some(culprit)) = (&self.isolation, culprit) else {
-                return Err(failure.error.into());
-            };
-            if culprit == Culprit::Lock && lock_timeout == Some(LockTimeout::Normal) {
-                isolation.evidence.record_lock_timeout(Instant::now());
-            }
-            let reason = failure.error.reason();
-
-            let [record] = records else {
-                log_event_error(records, reason);
-                return Err(ApplyError::Data(reason.clone()).into());
-            };
-            let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else {
-                return Err(failure.error.into());
-            };
-            if is_running {
-                return Err(BatchError::Event {
-                    event_type: envelope.event_type.clone(),
-                    culprit,
-                    reason: reason.clone(),
-                });
-            }
-
-            log_event_error(records, reason);
-            let streaks = &isolation.streaks;
-            match quick_delays.next().filter(|_| !streaks.failures().has_bad_key(envelope, first_place)) {
-                Some(delay) => tokio::time::sleep(delay).await,
-                None => return Err(streaks.judge(envelope, first_place, reason).into()),
-            }
-        }
-    }
-}
-
-/// The consumer loop does not log a split, so an error that then passes would go unnoticed.
-fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &Reason) {
-    let mut events = records.iter().flat_map(Arc::as_ref);
-    let trace_id = events.find_map(|one| one.envelope.trace.get(header::TRACEPARENT)?.split('-').nth(1));
-
-    tracing::warn!(
-        %error,
-        trace_id,
-        records = records.len(),
-        "failed to apply the batch; isolating the event"
-    );
 }

@@ -4,6 +4,7 @@ mod batch;
 mod catch_up;
 mod each;
 mod failure;
+mod handler;
 mod isolation;
 mod offsets;
 mod start;
@@ -19,10 +20,10 @@ use inbox::Identity;
 use sea_orm::DatabaseConnection;
 
 use crate::{CancellationToken, Error, KafkaOptions};
-pub use batch::{Batch, BatchHandler, Outcome};
 pub use each::{Each, Message, each};
 pub use events::{Envelope, Place};
 pub use failure::Failure;
+pub use handler::{Batch, BatchHandler, Outcome};
 pub use inbox::Accepted;
 pub use messaging::{ConsumeMode, ConsumerOptions, Consumption, Received};
 

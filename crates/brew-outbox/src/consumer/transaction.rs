@@ -8,7 +8,8 @@ use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 use telemetry::spans::statements_under;
 
 use super::{
-    Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, Place, batch::Decoded, isolation::LockTimeout,
+    Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, Place, handler::Decoded,
+    isolation::LockTimeout,
 };
 
 #[derive(Clone, Copy)]
