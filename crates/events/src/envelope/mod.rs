@@ -28,9 +28,11 @@ pub enum DecodeError {
         problem: &'static str,
     },
     /// The `event-type` header holds an unknown type.
+    #[cfg(feature = "shop")]
     #[error("unknown event type `{0}`")]
     UnknownEventType(String),
     /// The type in the `event-type` header differs from the type in the payload.
+    #[cfg(feature = "shop")]
     #[error("header `event-type` is `{header}`, but the payload's type is `{payload}`")]
     TypeMismatch {
         /// The type in the header.
@@ -39,9 +41,11 @@ pub enum DecodeError {
         payload: &'static str,
     },
     /// The aggregate id in the payload or in the record key differs from the `aggregate-id` header.
+    #[cfg(feature = "shop")]
     #[error("the record's key and its payload name different aggregates")]
     AggregateMismatch,
     /// The payload is not valid JSON for its event type.
+    #[cfg(feature = "shop")]
     #[error("payload cannot be read: {0}")]
     Payload(#[from] serde_json::Error),
 }

@@ -13,7 +13,7 @@ pub struct IdError {
 }
 
 /// An order's id. Its text form, such as `order-42`, is also the aggregate id and the record key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct OrderId(pub i64);
 

@@ -6,7 +6,7 @@ mod ids;
 mod order;
 mod payment;
 mod stock;
-pub mod topic;
+pub(crate) mod topic;
 
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
@@ -169,7 +169,6 @@ impl Envelope {
     }
 
     /// Like [`Self::decode`], but also requires that the record's key is the aggregate id.
-    #[doc(hidden)]
     pub fn decode_record(&self, key: &[u8], payload: &[u8]) -> Result<Event, DecodeError> {
         if key != self.aggregate_id.as_bytes() {
             return Err(DecodeError::AggregateMismatch);

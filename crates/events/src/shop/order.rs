@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{OrderId, Sku};
 
 /// The payload of `order.created`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderCreated {
     /// The new order.
     pub order_id: OrderId,
@@ -13,8 +13,8 @@ pub struct OrderCreated {
     pub version: i64,
     /// The customer who placed the order. Events up to version 1.6.0 lack it.
     pub customer: Option<String>,
-    /// The key of the customer's request, by which order-service recognises a repeat after a database restore. It is no
-    /// secret, because it works only for this customer. Events up to version 1.6.0 lack it.
+    /// The key of the customer's request, by which order-service recognises a repeat after a database restore. It need
+    /// not be secret, because it works only for this customer. Events up to version 1.6.0 lack it.
     pub idempotency_key: Option<String>,
     /// The order's lines. Each SKU appears once.
     pub lines: Vec<OrderLine>,
