@@ -13,7 +13,6 @@ use rdkafka::{
     metadata::Metadata,
 };
 
-pub use crate::topic_creator::TopicSpec;
 use crate::{
     Error, KafkaOptions,
     login::Login,
@@ -21,9 +20,19 @@ use crate::{
     plain_client::{self, Plain, admin_client},
     topic_creator::Creator,
 };
+pub use crate::{
+    internal_topics::InternalTopic,
+    missing_topics::{TopicGroup, create_missing_topics, forbids_topic_creation},
+    retention::{
+        RetentionFuture, TopicSettings, is_compacted, retention_fetcher, retentions, topic_settings,
+    },
+    topic_creator::{TopicSpec, validate_creation},
+};
 
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
+const SPEC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of [`create`] for one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +75,25 @@ pub async fn create(
         found.push(if existed { Created::Existed } else { Created::New });
     }
     Ok(found)
+}
+
+/// Returns the default settings for a new topic, or `None` if it exists. Those are `options.partitions` partitions, a
+/// week's retention, and one replica for each broker, up to 3.
+pub async fn spec_if_missing(options: &KafkaOptions, name: &str) -> Result<Option<TopicSpec>, Error> {
+    if topics(options, SPEC_TIMEOUT).await?.contains_key(name) {
+        return Ok(None);
+    }
+
+    let replication = broker_count(options, SPEC_TIMEOUT).await?.clamp(1, 3) as i32;
+    Ok(Some(TopicSpec {
+        name: name.to_owned(),
+        partitions: options.partitions,
+        replication,
+        min_in_sync: (replication - 1).max(1),
+        retention_ms: DEFAULT_RETENTION_MS,
+        extra_bytes: 0,
+        compacted: false,
+    }))
 }
 
 /// Checks that each topic in `names` exists with the partition count in `options`. A different count would move
@@ -164,7 +192,6 @@ pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -
 ///
 /// # Errors
 /// Returns an error if the broker is unreachable or refuses the request.
-#[doc(hidden)]
 pub async fn delete_records(
     options: &KafkaOptions,
     topic: &str,

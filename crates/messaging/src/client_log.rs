@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext, error::KafkaError};
-use telemetry::internal::Repeats;
+use telemetry::Repeats;
 
 /// Fragments of the librdkafka warnings that are expected and therefore not logged. The first appears because Brew
 /// needs the experimental `enable.gapless.guarantee`. The second appears because the `kafka.client` properties are

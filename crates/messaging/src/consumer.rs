@@ -8,41 +8,38 @@ mod apply;
 mod client;
 mod context;
 mod error;
-pub(crate) mod manual;
+mod manual;
 mod options;
 mod retry;
 mod source;
+pub(crate) mod start;
 mod topic_ids;
 mod tracker;
-pub(crate) mod tracking;
-pub(crate) mod waiting;
+mod tracking;
+mod waiting;
 
-use std::{
-    convert::Infallible,
-    fmt::Display,
-    future::{Future, pending},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{convert::Infallible, fmt::Display, future::pending, sync::Arc, time::Instant};
 
-use futures::{FutureExt, TryFutureExt, future::join_all};
+use futures::{FutureExt, future::join_all};
 use tokio_util::sync::CancellationToken;
 
-use crate::{DeadLetters, Error, KafkaOptions, Offsets, Received, admin};
+use crate::{Error, KafkaOptions, Offsets, Received, dead_letter::DeadLetters};
 
 pub use apply::Consumption;
 use apply::{Applied, Batch};
-pub use error::{ApplyError, BatchError, Culprit};
+use client::Client;
+pub use error::{ApplyError, Culprit, ErrorKind};
+pub use manual::ManualMember;
 pub use options::{ConsumeMode, ConsumerOptions};
 use source::{Collected, Source};
-pub use tracking::{HeldBack, Progress, Step};
-use waiting::{Evidence, Waiting};
-
-const TOPICS_TIMEOUT: Duration = Duration::from_secs(5);
-const TOPICS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub use tracking::{HeldBack, Progress, Stamps, Step};
+pub use waiting::Evidence;
+use waiting::Waiting;
 
 /// One or more members of a consumer group.
 pub struct Consumer {
+    /// Decides whether a waiting event becomes a dead letter. `apply` must report its successes to it.
+    pub evidence: Arc<Evidence>,
     members: Vec<Member>,
     aggregates_wait: bool,
     batch_max_records: usize,
@@ -50,7 +47,7 @@ pub struct Consumer {
 }
 
 struct Member {
-    source: Source,
+    client: Client,
     writer: DeadLetters,
 }
 
@@ -75,24 +72,16 @@ impl Consumer {
             ConsumeMode::UntilIdle => 1,
         };
         let member = |_| {
-            let (source, writer) = (Source::new(kafka, options, name)?, DeadLetters::new(kafka, name));
-            Ok(Member { source, writer })
+            Ok(Member { client: Client::new(kafka, options, name)?, writer: DeadLetters::new(kafka, name) })
         };
         let members = (0..members).map(member).collect::<Result<_, Error>>()?;
         Ok(Self {
+            evidence: Arc::default(),
             members,
             aggregates_wait: options.dead_letter_aggregates_wait,
             batch_max_records: options.batch_max_records,
             mode,
         })
-    }
-
-    /// Sets whether the consumer is tracked. A tracked consumer stores its offsets in its database as well as in Kafka,
-    /// so that it can detect a database restore. It must be run with [`run_with_steps`](Self::run_with_steps).
-    #[must_use]
-    pub fn tracked(mut self, is_tracked: bool) -> Self {
-        self.members.iter_mut().for_each(|member| member.source.is_tracked = is_tracked);
-        self
     }
 
     /// Consumes batches until `shutdown`. In [`ConsumeMode::UntilIdle`], also stops when the topics have been read to
@@ -102,12 +91,16 @@ impl Consumer {
     /// apply either all records of a batch or none. It must use one transaction, which also marks the records as
     /// applied. Offsets are committed after that transaction, so `apply` receives some records again after a crash.
     ///
+    /// `apply` also receives the [`Step`]s that it must check and store in that transaction, and may get steps without
+    /// records. If it returns [`Progress::Behind`], the consumer rewinds to the offsets in the database.
+    ///
     /// An error from `apply` is handled according to its kind:
     ///
-    /// * After a [conflict](ApplyError::Conflict), or while the database is [unavailable](ApplyError::Unavailable), the
+    /// * After a [conflict](ErrorKind::Conflict), or while the database is [unavailable](ErrorKind::Unavailable), the
     ///   batch is retried with backoff. The member keeps its partitions meanwhile. A batch that keeps failing is split,
-    ///   until the log names the record that fails.
-    /// * After [bad data](ApplyError::Data), the batch is split until the bad record is isolated and dead-lettered.
+    ///   so that the failing record can be logged.
+    /// * After [bad data](ErrorKind::Data), the batch is split until the bad record is isolated and dead-lettered.
+    /// * After a [failed event](ErrorKind::Event), that event and its key's later records wait in memory.
     ///
     /// If `dead_letter_aggregates_wait` is set, `on_dead_letter` is called for each record that `decode` or `apply`
     /// rejected. The callback must durably mark the record's aggregate as blocked. The consumer waits for the callback
@@ -127,64 +120,18 @@ impl Consumer {
     ) -> Result<Consumption, Error>
     where
         E: Display,
-        A: Fn(Vec<Arc<T>>) -> F,
-        F: Future<Output = Result<Vec<HeldBack>, ApplyError>>,
-        G: Fn(Received) -> H,
-        H: Future<Output = Result<(), ApplyError>>,
-    {
-        let apply = |records, _| apply(records).map_ok(Progress::Applied);
-        self.tracked(false).run_with_steps(decode, apply, on_dead_letter, shutdown).await
-    }
-
-    /// Consumes as [`run`](Self::run) does. If the consumer is [tracked](Self::tracked), `apply` also receives a list
-    /// of `Step`s: the offsets that it must check and store in its transaction. A tracked consumer may call `apply`
-    /// with steps but no records. If `apply` returns [`Progress::Behind`], the consumer rewinds to the offsets that are
-    /// stored in the database.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`run`](Self::run).
-    pub async fn run_with_steps<T, E, A, F, G, H>(
-        self,
-        decode: impl Fn(&Received) -> Result<T, E>,
-        apply: A,
-        on_dead_letter: G,
-        shutdown: CancellationToken,
-    ) -> Result<Consumption, Error>
-    where
-        E: Display,
         A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
         F: Future<Output = Result<Progress, ApplyError>>,
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
-        let apply = |records, steps| apply(records, steps).map_err(BatchError::Apply);
-        self.run_with_waiting(decode, apply, on_dead_letter, &Arc::default(), shutdown).await
-    }
-
-    /// Consumes as [`run_with_steps`](Self::run_with_steps) does, but `apply` can also let an event wait. It must
-    /// report its successes to `evidence`.
-    #[doc(hidden)]
-    pub async fn run_with_waiting<T, E, A, F, G, H>(
-        self,
-        decode: impl Fn(&Received) -> Result<T, E>,
-        apply: A,
-        on_dead_letter: G,
-        evidence: &Arc<Evidence>,
-        shutdown: CancellationToken,
-    ) -> Result<Consumption, Error>
-    where
-        E: Display,
-        A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
-        F: Future<Output = Result<Progress, BatchError>>,
-        G: Fn(Received) -> H,
-        H: Future<Output = Result<(), ApplyError>>,
-    {
-        let Self { members, aggregates_wait, batch_max_records, mode } = self;
+        let Self { evidence, members, aggregates_wait, batch_max_records, mode } = self;
         let on_dead_letter = aggregates_wait.then_some(&on_dead_letter);
         let shutdown = shutdown.child_token();
 
-        let consume = async |Member { source, writer }: &mut Member, stop: &CancellationToken| {
-            let mut waiting = Waiting::new(evidence);
+        let consume = async |Member { client, writer }: &mut Member, stop: &CancellationToken| {
+            let mut source = Source::new(client);
+            let mut waiting = Waiting::new(&evidence);
             let mut total = Consumption::default();
             loop {
                 let began = Instant::now();
@@ -204,7 +151,7 @@ impl Consumer {
 
                 let mut batch = Batch {
                     records: &records,
-                    source,
+                    source: &mut source,
                     writer,
                     waiting: &mut waiting,
                     on_dead_letter,
@@ -221,13 +168,13 @@ impl Consumer {
                     Err(error) => return Err(error),
                 };
                 if let Some(offsets) = lost_offsets {
-                    waiting = Waiting::new(evidence);
+                    waiting = Waiting::new(&evidence);
                     source.rewind(&offsets).await?;
                     continue;
                 }
 
                 total = total + batch.settled;
-                source.store_offsets(&waiting.finish_batch(&records));
+                client.store_offsets(&waiting.finish_batch(&records));
                 if is_retry {
                     waiting.end_retry(began, Instant::now());
                 }
@@ -243,39 +190,20 @@ impl Consumer {
                 // A member stops as it would at shutdown, and is then replaced, if its certificates have changed or one
                 // of its topics was recreated.
                 let stop = shutdown.child_token();
-                let outdated = member.source.until_outdated().map(|()| stop.cancel());
+                let outdated = member.client.until_outdated().map(|()| stop.cancel());
                 total = tokio::select! {
                     consumed = consume(&mut member, &stop) => total + consumed?,
                     never = outdated.then(|()| pending::<Infallible>()) => match never {},
                 };
                 if !stop.is_cancelled() {
-                    member.source.leave().await;
+                    member.client.leave().await;
                     return Ok::<_, Error>(total);
                 }
-                let Some(source) = member.source.replace(&shutdown).await else { return Ok(total) };
-                member.source = source;
+                let Some(client) = member.client.replace(&shutdown).await else { return Ok(total) };
+                member.client = client;
             }
         };
         let results = join_all(members.into_iter().map(run)).await;
         results.into_iter().try_fold(Consumption::default(), |sum, result| Ok(sum + result?))
     }
-}
-
-/// Waits until the consumer's topics exist with the configured partition count, or until `shutdown`. `on_check`
-/// receives each check's error, or `None` on success, so that the service can report its readiness.
-pub async fn wait_for_topics(
-    kafka: &KafkaOptions,
-    options: &ConsumerOptions,
-    on_check: impl Fn(Option<&Error>),
-    shutdown: &CancellationToken,
-) {
-    while let Err(error) = admin::check(kafka, &options.topics, TOPICS_TIMEOUT).await {
-        tracing::warn!(error = telemetry::chain(&error), "topic check failed; not consuming yet");
-        on_check(Some(&error));
-        tokio::select! {
-            () = tokio::time::sleep(TOPICS_RETRY_INTERVAL) => {}
-            () = shutdown.cancelled() => return,
-        }
-    }
-    on_check(None);
 }

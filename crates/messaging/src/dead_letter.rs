@@ -2,7 +2,6 @@
 //! the reason for the failure.
 
 use std::{
-    borrow::Borrow,
     sync::LazyLock,
     time::{Duration, SystemTime},
 };
@@ -13,11 +12,12 @@ use telemetry::{catalogue, metrics, spans};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
 
+pub use crate::redrive::{DeadLetter, redrive, renew};
 use crate::{
-    Ack, Error, KafkaOptions, Producer, Received, Record, RefusedReason,
+    Error, KafkaOptions, Received, Record,
     processing::{count_retry, event_id_of, trace_id_of},
+    producer::{Ack, Producer, RefusedReason, SendOutcome},
     topic_creator::EXTRA_BYTES,
-    verbatim::{Omissions, Verbatim},
 };
 
 static DEAD_LETTERS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_DEAD));
@@ -54,77 +54,58 @@ impl DeadLetters {
     /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them. Until all are
     /// written, the caller must not commit the offset of any record that it passed in.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
-        self.write_with(letters, Omissions::assumed, &mut Vec::new()).await
+        self.write_and_report(letters).await;
+        letters.first().map_or(Ok(()), |(record, _)| Err(Error::DeadLetter(record.place().to_string())))
     }
 
-    #[doc(hidden)]
-    pub async fn write_verbatim(&mut self, letters: &mut Vec<(&Verbatim, String)>) -> Result<(), Error> {
-        self.write_with(letters, |record| record.omissions.clone(), &mut Vec::new()).await
+    /// Tries once to write `letters`, and returns the ack of each one that was written.
+    pub async fn write_once(&mut self, mut letters: Vec<(&Received, String)>) -> Vec<Option<Ack>> {
+        self.write_and_report(&mut letters).await
     }
 
-    /// Makes one attempt to write `letters`, and returns the ack of each one that was written.
-    #[doc(hidden)]
-    pub async fn write_once(&mut self, mut letters: Vec<(&Verbatim, String)>) -> Vec<Option<Ack>> {
-        let mut acks = vec![None; letters.len()];
-        let _logged = self.write_with(&mut letters, |record| record.omissions.clone(), &mut acks).await;
+    async fn write_and_report(&mut self, letters: &mut Vec<(&Received, String)>) -> Vec<Option<Ack>> {
+        let total = letters.len();
+        if total == 0 {
+            return Vec::new();
+        }
+        let (acks, failure) = match self.send(letters).await {
+            Ok(outcome) => {
+                let failure = outcome.why();
+                (outcome.acks, failure)
+            }
+            Err(error) => (vec![None; total], Some(error.to_string())),
+        };
+
+        DEAD_LETTERS.add((total - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
+        if let Some((record, _)) = letters.first() {
+            let place = record.place().to_string();
+            tracing::error!(place, failure, left = letters.len(), "failed to write a dead letter");
+            count_retry(&self.consumer, "dead_letter");
+        }
         acks
     }
 
-    async fn write_with<R: Borrow<Received>>(
-        &mut self,
-        letters: &mut Vec<(&R, String)>,
-        omissions: fn(&R) -> Omissions,
-        acks: &mut Vec<Option<Ack>>,
-    ) -> Result<(), Error> {
-        let total = letters.len();
-        let failure = self.try_write(letters, omissions, acks).await;
-        DEAD_LETTERS.add((total - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
-        let Some((record, _)) = letters.first() else { return Ok(()) };
-        let place = R::borrow(record).place().to_string();
-        tracing::error!(place, failure, left = letters.len(), "failed to write a dead letter");
-        count_retry(&self.consumer, "dead_letter");
-        Err(Error::DeadLetter(place))
-    }
-
-    /// Makes one attempt to send the dead letters, and removes the acknowledged ones from `unwritten`. Returns a
-    /// description of the failure, or `None` on success.
-    async fn try_write<R: Borrow<Received>>(
-        &mut self,
-        unwritten: &mut Vec<(&R, String)>,
-        omissions: fn(&R) -> Omissions,
-        acks: &mut Vec<Option<Ack>>,
-    ) -> Option<String> {
-        if unwritten.is_empty() {
-            return None;
-        }
+    /// Sends the dead letters, and removes the acknowledged ones from `unwritten`. Fails if it cannot connect.
+    async fn send(&mut self, unwritten: &mut Vec<(&Received, String)>) -> Result<SendOutcome, Error> {
         let mut producer = match self.producer.take() {
             Some(producer) => producer,
             // A consumer's memory limit has no room for a pool.
-            None => match Producer::connect_without_pool(&self.options, CLIENT_ID, ACK_TIMEOUT).await {
-                Ok(producer) => producer,
-                Err(error) => return Some(error.to_string()),
-            },
+            None => Producer::connect_without_pool(&self.options, CLIENT_ID, ACK_TIMEOUT).await?,
         };
-        let topics: Vec<String> = unwritten
-            .iter()
-            .map(|(record, _)| topic::dead_letter(&R::borrow(record).topic, &self.consumer))
-            .collect();
+        let topics: Vec<String> =
+            unwritten.iter().map(|(record, _)| topic::dead_letter(&record.topic, &self.consumer)).collect();
         let records: Vec<Record<'_>> = unwritten
             .iter()
             .zip(&topics)
-            .map(|((record, reason), topic)| {
-                build_record(R::borrow(record), &omissions(record), topic, reason, &self.consumer)
-            })
+            .map(|((record, reason), topic)| build_record(record, topic, reason, &self.consumer))
             .collect();
         let started = SystemTime::now();
         let outcome = producer.send(records, Instant::now() + ACK_TIMEOUT).await;
-        acks.clone_from(&outcome.acks);
 
         let sender = spans::Sender::new(CLIENT_ID, self.options.first_broker());
         let mut acks = outcome.acks.iter().zip(&topics);
         unwritten.retain(|(record, _)| {
             let Some((Some(ack), topic)) = acks.next() else { return true };
-            let record = R::borrow(record);
             let trace_id = trace_id_of(record);
             let key = record.aggregate();
             let event_id = event_id_of(record);
@@ -133,7 +114,7 @@ impl DeadLetters {
             false
         });
 
-        // A slow broker is no reason for a new producer, which would again send each partition's first record alone.
+        // Keep the producer if the broker is only slow. A new one would again send each partition's first record alone.
         let is_usable = outcome.failure.is_none()
             && outcome.refused.iter().all(|(_, reason)| matches!(reason, RefusedReason::QueueFull));
         if is_usable {
@@ -141,7 +122,7 @@ impl DeadLetters {
         } else {
             producer.retire().await;
         }
-        outcome.why()
+        Ok(outcome)
     }
 }
 
@@ -158,25 +139,21 @@ fn record_span(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender,
         key: &String::from_utf8_lossy(&record.key),
         event_id: &event_id_of(record).unwrap_or_default(),
     };
-    let send = spans::Send { message, created: &created, sender, waited: None, error: None };
     let event_type = record.header(header::EVENT_TYPE).or_else(|| record.header(header::CLOUDEVENTS_TYPE));
-    telemetry::internal::record_send(&send, event_type.unwrap_or_default(), started);
+    let event_type = event_type.unwrap_or_default();
+    let send = spans::Send { message, event_type, created: &created, sender, waited: None, error: None };
+    spans::record_send(&send, started);
 }
 
-fn build_record<'a>(
-    record: &'a Received,
-    omissions: &Omissions,
-    topic: &'a str,
-    reason: &str,
-    consumer: &'a str,
-) -> Record<'a> {
+fn build_record<'a>(record: &'a Received, topic: &'a str, reason: &str, consumer: &str) -> Record<'a> {
     let now = OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default();
     let reason: String = reason.chars().take(1000).collect();
-    let headers = omissions
-        .restore(&record.headers, None)
+    let mut copy = record.copy(topic, &record.headers);
+    copy.headers = copy
+        .headers
         .with(header::DEAD_REASON, reason)
         .with(header::DEAD_AT, now)
         .with(header::DEAD_ORIGIN, record.place().to_string())
         .with(header::DEAD_CONSUMER, consumer);
-    Record { topic, key: &record.key, payload: &record.payload, headers }
+    copy
 }

@@ -38,15 +38,8 @@ impl EmbeddedBroker {
         self.0.bootstrap_servers()
     }
 
-    /// Fails the next produce request with `OUT_OF_ORDER_SEQUENCE_NUMBER`, without storing its records. For tests.
-    pub fn refuse_as_out_of_order(&self) {
-        let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER;
-        self.0.request_errors(RDKafkaApiKey::Produce, &[error]);
-    }
-
     /// Stores the next `accepted` produce requests, and fails the `refused` ones after them as out of order. A real
     /// broker refuses every request after a gap in the sequence, but this one checks sequences only in transactions.
-    #[doc(hidden)]
     pub fn break_sequence(&self, accepted: usize, refused: usize) {
         let mut errors = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR; accepted];
         errors.resize(accepted + refused, RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER);
@@ -56,7 +49,6 @@ impl EmbeddedBroker {
     }
 
     /// Fails the next produce requests as a broker without LZ4 does. For tests.
-    #[doc(hidden)]
     pub fn refuse_compression(&self, requests: usize) {
         let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNSUPPORTED_FOR_MESSAGE_FORMAT;
         self.0.clear_request_errors(RDKafkaApiKey::Produce);

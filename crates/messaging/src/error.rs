@@ -58,7 +58,6 @@ pub enum Error {
 
 impl Error {
     /// Whether Kafka's ACLs have denied a request about a consumer group or the cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_denial(&self) -> bool {
         use RDKafkaErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed};

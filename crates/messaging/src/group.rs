@@ -10,10 +10,13 @@ use rdkafka::{
 };
 
 use crate::{
-    Error, KafkaOptions, Offsets,
-    native::{self, GroupDescription},
+    Error, KafkaOptions, Offsets, native,
     offsets::METADATA,
-    plain_client::{LongLived, Plain},
+    plain_client::{LongLived, Plain, discard_events},
+};
+pub use crate::{
+    native::GroupDescription,
+    survey::{GroupOffset, PartitionLog},
 };
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,7 +25,6 @@ const COORDINATOR_RETRIES: ConstantBuilder =
 
 /// A consumer group's committed offsets and their metadata.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Committed {
     /// The next offset to read in each partition.
     pub offsets: Offsets,
@@ -100,8 +102,8 @@ impl Group {
         .await
     }
 
-    /// Whether a [tracked](crate::Consumer::tracked) consumer has committed any of the group's offsets. A tracked
-    /// consumer is one that also stores its offsets in its database.
+    /// Whether one of Brew's consumers, which also store their offsets in their database, has committed any of the
+    /// group's offsets.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
@@ -122,13 +124,12 @@ impl Group {
     }
 
     /// The client id and host of each member of the group `name`. The list is empty during a rebalance.
-    #[doc(hidden)]
     pub async fn members(&self, name: &str) -> Result<Vec<String>, Error> {
         let group = self.description(name).await?;
         Ok(if group.is_stable { group.members } else { Vec::new() })
     }
 
-    #[doc(hidden)]
+    /// The state, members and topics of the group `name`.
     pub async fn description(&self, name: &str) -> Result<GroupDescription, Error> {
         match self.describe(name).await {
             // A new cluster has no coordinators until a client uses a group.
@@ -140,13 +141,11 @@ impl Group {
     }
 
     /// Whether the group `name` has members, also during a rebalance. Fails while the group has no coordinator.
-    #[doc(hidden)]
     pub async fn has_members(&self, name: &str) -> Result<bool, Error> {
         Ok(!self.describe(name).await?.members.is_empty())
     }
 
     /// The topics that the members of the group `name` read. Returns `None` during a rebalance.
-    #[doc(hidden)]
     pub async fn assigned_topics(&self, name: &str) -> Result<Option<BTreeSet<String>>, Error> {
         let group = self.describe(name).await?;
         Ok((group.is_stable || group.members.is_empty()).then_some(group.topics))
@@ -166,7 +165,7 @@ impl Group {
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn commit(&self, offsets: Offsets, metadata: String) -> Result<(), Error> {
-        let topics: Vec<String> = offsets.0.keys().cloned().collect();
+        let topics: Vec<String> = offsets.topics();
         self.request("commit offsets", &topics, move |client, partitions| {
             for mut element in partitions.elements() {
                 element.set_offset(Offset::Offset(offsets.get(element.topic(), element.partition())))?;
@@ -194,8 +193,7 @@ impl Group {
     ) -> Result<T, Error> {
         let topics = topics.to_owned();
         let run = move |client: &Plain| {
-            // Drain the client's event queue, in which connection errors would otherwise pile up.
-            while client.poll(Duration::from_millis(1)).is_some() {}
+            discard_events(client);
             let partitions = partitions(client, &topics)?;
             if partitions.count() == 0 {
                 return Ok(T::default());

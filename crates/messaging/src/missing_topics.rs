@@ -21,9 +21,9 @@ pub struct TopicGroup {
     pub include: Regex,
     /// Takes precedence over `include`.
     pub exclude: Regex,
-    /// -1 stands for the broker's default.
+    /// The partition count, or -1 for the broker's default.
     pub partitions: i32,
-    /// -1 stands for the broker's default.
+    /// The replication factor, or -1 for the broker's default.
     pub replication: i32,
     /// Topic configs, such as `cleanup.policy`.
     pub configs: BTreeMap<String, String>,
@@ -43,20 +43,26 @@ pub async fn create_missing_topics(
     groups: &[TopicGroup],
     timeout: Duration,
 ) -> Result<(), Error> {
-    if !groups.is_empty() {
-        let new = topics.iter().filter_map(|name| new_topic(name, groups)).collect();
-        Creator::new(options, Creation::Apply, timeout).await?.create_exactly(new).await?;
-    } else if options.creates_topics() {
-        create_with_defaults(options, topics, timeout).await?;
-    } else {
+    if groups.is_empty() && !options.creates_topics() {
         return request_auto_creation(options, topics, timeout).await;
     }
 
+    let new = topics.iter().filter_map(|name| new_topic(name, groups)).collect();
+    Creator::new(options, Creation::Apply, timeout).await?.create_exactly(new).await?;
     tracing::info!(?topics, "created missing topics");
     Ok(())
 }
 
 fn new_topic(name: &str, groups: &[TopicGroup]) -> Option<NewTopic> {
+    if groups.is_empty() {
+        return Some(NewTopic {
+            name: name.to_owned(),
+            partitions: -1,
+            replication: -1,
+            configs: BTreeMap::new(),
+        });
+    }
+
     let group = groups.iter().find(|group| group.include.is_match(name) && !group.exclude.is_match(name))?;
     Some(NewTopic {
         name: name.to_owned(),
@@ -64,26 +70,6 @@ fn new_topic(name: &str, groups: &[TopicGroup]) -> Option<NewTopic> {
         replication: group.replication,
         configs: group.configs.clone(),
     })
-}
-
-/// Creates topics with the broker's default partition count, replication factor and configuration, as Kafka's automatic
-/// topic creation does. Ignores topics that already exist.
-///
-/// # Errors
-/// Returns an error if the broker is unreachable or refuses to create one of the topics.
-pub async fn create_with_defaults(
-    options: &KafkaOptions,
-    names: &[&str],
-    timeout: Duration,
-) -> Result<(), Error> {
-    const BROKER_DEFAULT: i32 = -1;
-    let topics = names.iter().map(|name| NewTopic {
-        name: (*name).to_owned(),
-        partitions: BROKER_DEFAULT,
-        replication: BROKER_DEFAULT,
-        configs: BTreeMap::new(),
-    });
-    Creator::new(options, Creation::Apply, timeout).await?.create_exactly(topics.collect()).await
 }
 
 /// No other client allows auto-creation, so no other metadata request can create a topic with the broker's defaults.

@@ -88,7 +88,7 @@ pub(crate) fn topic_id(
     }
 }
 
-/// A topic to create. A count of -1 stands for the broker's default.
+/// A topic to create. A count of -1 selects the broker's default.
 #[derive(Clone)]
 pub(crate) struct NewTopic {
     pub(crate) name: String,

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ops::Range};
 use rdkafka::{Offset, TopicPartitionList, error::KafkaResult};
 use serde::{Deserialize, Serialize};
 
+/// Marks a committed offset that the consumer has also stored in its database.
 pub(crate) const METADATA: &str = "brew-inbox";
 
 /// Names a partition.
@@ -46,6 +47,10 @@ impl Offsets {
         self.iter()
             .map(|(topic, partition, own)| (topic, partition, combine(own, other.get(topic, partition))))
             .collect()
+    }
+
+    pub(crate) fn topics(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
     }
 
     pub(crate) fn ranges_to(&self, ends: &Self, topic: &str) -> Vec<Range<i64>> {

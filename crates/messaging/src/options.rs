@@ -26,6 +26,9 @@ pub struct KafkaOptions {
     /// The partition count of every event topic. It must not change, because that would move aggregates between
     /// partitions.
     pub partitions: usize,
+    /// The partition count that each listed topic must have. A relay publishes nothing while a count differs.
+    #[serde(default, deserialize_with = "checked_topic_partitions")]
+    pub topic_partitions: BTreeMap<String, usize>,
     /// Additional librdkafka properties, such as `security_protocol`, `sasl_username` or `compression_type`. Their
     /// names are written with `_` in place of `.`. A property cannot be set here if Brew's guarantees depend on it.
     ///
@@ -40,9 +43,9 @@ pub struct KafkaOptions {
 impl PartialEq for KafkaOptions {
     fn eq(&self, other: &Self) -> bool {
         fn fields(options: &KafkaOptions) -> impl PartialEq {
-            let KafkaOptions { brokers, max_message_bytes, partitions, client } = options;
+            let KafkaOptions { brokers, max_message_bytes, partitions, topic_partitions, client } = options;
             let client: Vec<_> = client.iter().map(|(key, value)| (key, value.expose_secret())).collect();
-            (brokers, max_message_bytes, partitions, client)
+            (brokers, max_message_bytes, partitions, topic_partitions, client)
         }
         fields(self) == fields(other)
     }
@@ -160,12 +163,32 @@ fn checked_brokers<'de, D: Deserializer<'de>>(setting: D) -> Result<String, D::E
     parse_brokers(&String::deserialize(setting)?).map_err(D::Error::custom)
 }
 
+/// Parses a list such as `ratings=3, loans=12`.
+fn checked_topic_partitions<'de, D: Deserializer<'de>>(
+    setting: D,
+) -> Result<BTreeMap<String, usize>, D::Error> {
+    let parse = |entry: &str| {
+        let (topic, count) = entry.split_once('=')?;
+        let count = count.trim().parse().ok().filter(|count| *count > 0)?;
+        events::topic::is_name(topic.trim()).then(|| (topic.trim().to_owned(), count))
+    };
+    let text = String::deserialize(setting)?;
+    let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    let invalid = |entry| D::Error::custom(format!("{entry:?} must be TOPIC=PARTITIONS"));
+    entries.map(|entry| parse(entry).ok_or_else(|| invalid(entry))).collect()
+}
+
 impl KafkaOptions {
     /// Settings for brokers without authentication, with Brew's default size limit and partition count.
     #[must_use]
     pub fn new(brokers: impl Into<String>) -> Self {
-        let (brokers, client) = (brokers.into(), BTreeMap::new());
-        Self { brokers, max_message_bytes: 1_000_000, partitions: 6, client }
+        Self {
+            brokers: brokers.into(),
+            max_message_bytes: 1_000_000,
+            partitions: 6,
+            topic_partitions: BTreeMap::new(),
+            client: BTreeMap::new(),
+        }
     }
 
     /// The first entry of `brokers`. Spans report it as the server address.
@@ -209,7 +232,7 @@ impl KafkaOptions {
         self.client.iter().filter_map(|(key, value)| Some((property(key)?, value.expose_secret())))
     }
 
-    #[doc(hidden)]
+    /// The value that `kafka.client` gives to the librdkafka property `wanted`.
     #[must_use]
     pub fn value_of(&self, wanted: &str) -> Option<&str> {
         self.properties().find(|(name, _)| name == wanted).map(|(_, value)| value)

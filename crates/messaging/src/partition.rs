@@ -4,7 +4,6 @@ const CRC32: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 
 /// The hash function that maps keys to partitions. The setting `kafka.client.partitioner` chooses it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Partitioner {
     /// The default of Brew, Kafka's Java client and Debezium.
     #[default]
@@ -32,26 +31,18 @@ impl Partitioner {
         }
     }
 
-    /// Returns the partition of `key` in a topic with `partitions` partitions.
+    /// Returns the partition of `key` in a topic with `partitions` partitions. librdkafka chooses the same one. The
+    /// producer verifies this against the partition in every ack.
     #[must_use]
     pub fn partition_of(self, key: &[u8], partitions: usize) -> usize {
         match self {
-            Self::Murmur2 => partition_of(key, partitions),
+            Self::Murmur2 => (murmur2(key) & 0x7fff_ffff) as usize % partitions.max(1),
             Self::Crc32 => CRC32.checksum(key) as usize % partitions.max(1),
         }
     }
 }
 
-/// Returns the partition of `key` in a topic with `partitions` partitions, using the default [`Partitioner`].
-/// librdkafka chooses the same partition. The producer verifies this against the partition in every ack.
-///
-/// The algorithm is MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and
-/// `toPositive`.
-#[must_use]
-pub fn partition_of(key: &[u8], partitions: usize) -> usize {
-    (murmur2(key) & 0x7fff_ffff) as usize % partitions.max(1)
-}
-
+/// MurmurHash2 by Austin Appleby, with the seed of Kafka's `Utils.murmur2`. Its `toPositive` masks the sign bit.
 fn murmur2(data: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const M: u32 = 0x5bd1_e995;

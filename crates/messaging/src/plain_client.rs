@@ -1,6 +1,9 @@
 //! A Kafka client that joins no group. It serves requests for metadata and offsets, and reads assigned partitions.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use rdkafka::{
     ClientConfig,
@@ -20,6 +23,11 @@ pub(crate) fn create(options: &KafkaOptions, config: &ClientConfig) -> Result<(P
         config.create_with_context(LogContext).map_err(Error::kafka("failed to create a client"))?;
     login.apply(client.client());
     Ok((client, login))
+}
+
+/// Empties the client's event queue, in which connection errors would otherwise pile up.
+pub(crate) fn discard_events(client: &Plain) {
+    while client.poll(Duration::from_millis(1)).is_some() {}
 }
 
 pub(crate) async fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogContext>, Error> {

@@ -2,7 +2,6 @@
 //! in the event's own trace.
 
 use std::{
-    cell::Cell,
     sync::LazyLock,
     time::{Duration, Instant},
 };
@@ -13,10 +12,13 @@ use opentelemetry::{
     metrics::{Counter, Gauge, Histogram},
     trace::TraceId,
 };
-use telemetry::{Reason, catalogue, context, internal::record_event_type, metrics, spans};
+use telemetry::{Reason, catalogue, context, metrics, spans};
 use tracing::{Instrument, Span};
 
-use crate::{ApplyError, Received};
+use crate::{
+    Received,
+    consumer::{ApplyError, ErrorKind},
+};
 
 static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_EVENTS));
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
@@ -28,31 +30,13 @@ static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&ca
 /// minutes), because a consumer that exceeds that interval loses its partitions.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-tokio::task_local! {
-    /// Passes a batch's trace id to the loop that logs its failure, because the released [`ApplyError`] cannot hold it.
-    /// The loop cannot use the batch's first record, which the handler may ignore.
-    static BATCH_TRACE: Cell<Option<String>>;
-}
-
-/// The result of an attempt to apply a batch.
-pub(crate) struct Attempt<T> {
-    pub(crate) result: T,
-    /// The trace of the first event that the attempt processed.
-    pub(crate) trace_id: Option<String>,
-}
-
-impl<T> Attempt<T> {
-    pub(crate) async fn run(apply: impl Future<Output = T>) -> Self {
-        let attempt = async { Self { result: apply.await, trace_id: BATCH_TRACE.with(Cell::take) } };
-        BATCH_TRACE.scope(Cell::default(), attempt).await
-    }
-}
-
 /// One attempt to apply a batch.
 pub struct Processing {
     group: &'static str,
     started: Instant,
     spans: Vec<Span>,
+    /// The trace of the first event that has one.
+    trace_id: Option<String>,
 }
 
 impl Processing {
@@ -70,8 +54,7 @@ impl Processing {
             first_trace = first_trace.or_else(|| trace_id(envelope.trace.get(header::TRACEPARENT)?));
         }
 
-        let _outside_the_loop = BATCH_TRACE.try_with(|trace| trace.set(first_trace));
-        Self { group, started: Instant::now(), spans }
+        Self { group, started: Instant::now(), spans, trace_id: first_trace }
     }
 
     /// Awaits `apply` and records its outcome in the spans and metrics. The SQL statements of `apply` are traced under
@@ -81,8 +64,8 @@ impl Processing {
     /// if an earlier dead letter blocks the event's aggregate.
     ///
     /// # Errors
-    /// Returns the error of `apply`, or [`ApplyError::Unavailable`] if `apply` takes more than a minute. The batch then
-    /// has no effect, unless its commit was already in progress.
+    /// Returns the error of `apply`, or [`ErrorKind::Unavailable`] if `apply` takes more than a minute. The batch then
+    /// has no effect, unless its commit was already in progress. The error gets the batch's trace id.
     pub async fn run<A, E: Into<ApplyError>>(
         self,
         apply: impl Future<Output = Result<Vec<A>, E>>,
@@ -91,7 +74,7 @@ impl Processing {
         let first = self.spans.first().cloned().unwrap_or_else(Span::none);
         let applied = match tokio::time::timeout(APPLY_TIMEOUT, apply.instrument(first)).await {
             Ok(result) => result.map_err(Into::into),
-            Err(_) => Err(ApplyError::Unavailable(Reason::plain(format!(
+            Err(_) => Err(ApplyError::unavailable(Reason::plain(format!(
                 "timed out after {} s",
                 APPLY_TIMEOUT.as_secs()
             )))),
@@ -100,10 +83,10 @@ impl Processing {
             Ok(applied) => self.record_success(applied.iter().map(is_new)),
             Err(error) => self.record_failure(error),
         }
-        applied
+        applied.map_err(|error| ApplyError { trace_id: self.trace_id, ..error })
     }
 
-    fn record_success(self, new: impl IntoIterator<Item = Option<bool>>) {
+    fn record_success(&self, new: impl IntoIterator<Item = Option<bool>>) {
         let (mut inserted, mut skipped, mut held) = (0, 0, 0);
         for (position, new) in new.into_iter().enumerate() {
             match new {
@@ -124,11 +107,11 @@ impl Processing {
         BATCHES.record(self.started.elapsed().as_secs_f64(), &[KeyValue::new("group", self.group)]);
     }
 
-    fn record_failure(self, error: &ApplyError) {
-        let reason = match error {
-            ApplyError::Conflict(_) => "conflict",
-            ApplyError::Unavailable(_) => "unavailable",
-            ApplyError::Data(_) => "bad_data",
+    fn record_failure(&self, error: &ApplyError) {
+        let reason = match error.kind {
+            ErrorKind::Conflict => "conflict",
+            ErrorKind::Unavailable | ErrorKind::Event { .. } => "unavailable",
+            ErrorKind::Data => "bad_data",
         };
         for span in &self.spans {
             spans::failed(span, reason);
@@ -145,8 +128,7 @@ pub fn trace_id_of(record: &Received) -> Option<String> {
 
 /// Returns the id of the event in `record`, for a log line or a span. A value other than a UUID may be a user's data.
 pub(crate) fn event_id_of(record: &Received) -> Option<String> {
-    // Debezium's outbox router writes the header `id`.
-    let names = [header::EVENT_ID, header::CLOUDEVENTS_ID, "id"];
+    let names = [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID];
     names.into_iter().find_map(|name| record.header(name)?.parse().ok()).map(|id| EventId(id).to_string())
 }
 
@@ -181,7 +163,7 @@ pub fn start_span(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
         event_id: &event_id,
     };
     let span = spans::process(group, message, &envelope.trace);
-    record_event_type(&span, &envelope.event_type);
+    spans::record_event_type(&span, &envelope.event_type);
     envelope.trace = context::of(&span);
     span
 }
@@ -194,6 +176,6 @@ mod tests {
     async fn batch_that_never_finishes_times_out_with_an_unavailable_error() {
         let hanging = std::future::pending::<Result<Vec<()>, ApplyError>>();
         let applied = Processing::of("tester", std::iter::empty()).run(hanging, |()| Some(true)).await;
-        assert!(matches!(applied, Err(ApplyError::Unavailable(_))), "{applied:?}");
+        assert_eq!(applied.unwrap_err().kind, ErrorKind::Unavailable);
     }
 }

@@ -12,7 +12,7 @@
 //! 3. The wait for acks is limited by the deadline passed to [`Producer::send`], not by librdkafka's message timeout.
 //! 4. After any failure, the caller closes the producer with [`Producer::retire`] and creates a new one.
 //!
-//! A busy producer spreads its partitions over a [`pool`] of clients. The rules apply to the pool as a whole, with two
+//! A busy producer spreads its partitions over a pool of clients. The rules apply to the pool as a whole, with two
 //! exceptions. The first rule applies again when a partition moves to another client. The pool outlives the failed
 //! retry of a refused partition, because the first client sends that retry.
 //!
@@ -115,7 +115,6 @@ impl Producer {
     }
 
     /// Like [`connect`](Self::connect), but chooses the linger of the extra clients, unless `options` set one.
-    #[doc(hidden)]
     pub async fn connect_with_linger(
         options: &KafkaOptions,
         client_id: &str,
@@ -211,20 +210,18 @@ impl Producer {
         self.one_by_one = one_by_one;
     }
 
-    #[doc(hidden)]
+    /// Whether a quota currently delays this producer.
     #[must_use]
     pub fn is_throttled(&self) -> bool {
         self.acks.throttle().is_active()
     }
 
     /// The number of clients that the next batch would use.
-    #[doc(hidden)]
     pub async fn client_count(&self) -> usize {
         self.pool.lease().await.clients(&self.first).len()
     }
 
     /// The partitions that have had a record since the producer's clients last changed.
-    #[doc(hidden)]
     #[must_use]
     pub fn partitions_in_use(&self) -> usize {
         self.topics.partitions_in_use()
@@ -265,8 +262,7 @@ impl Producer {
         self.send_batch(batch).await
     }
 
-    /// Handles the events that librdkafka has queued. The producer also does this by itself.
-    pub fn poll_events(&self) {
+    fn poll_events(&self) {
         self.first.poll_events();
     }
 
@@ -279,7 +275,6 @@ impl Producer {
 
     /// Takes the place of [`Self::retire`] after a failed send. If only the first client has failed, this replaces that
     /// client, fetches the topic metadata within `timeout`, and returns the producer. Otherwise it closes the producer.
-    #[doc(hidden)]
     pub async fn recover(mut self, timeout: Duration) -> Option<Self> {
         if self.damage == Damage::FirstClient && self.replace_first_client(timeout).await.is_some() {
             self.damage = Damage::None;

@@ -8,18 +8,13 @@ use rdkafka::{
     message::{BorrowedHeaders, OwnedHeaders},
 };
 
-pub(crate) struct RawHeader<'a> {
-    /// librdkafka returns a name only up to its first NUL.
-    pub(crate) name: &'a [u8],
-    pub(crate) value: Option<&'a [u8]>,
-}
-
 /// The rdkafka crate makes a `&BorrowedHeaders` by casting librdkafka's pointer to the list.
 fn native(list: &BorrowedHeaders) -> *mut bindings::rd_kafka_headers_t {
     ptr::from_ref(list).cast_mut().cast()
 }
 
-pub(crate) fn iter(list: &BorrowedHeaders) -> impl Iterator<Item = RawHeader<'_>> {
+/// Returns each name and value. librdkafka returns a name only up to its first NUL.
+pub(crate) fn iter(list: &BorrowedHeaders) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
     (0..).map_while(move |index| {
         let mut name = ptr::null();
         let mut value = ptr::null();
@@ -29,15 +24,15 @@ pub(crate) fn iter(list: &BorrowedHeaders) -> impl Iterator<Item = RawHeader<'_>
         unsafe {
             let code =
                 bindings::rd_kafka_header_get_all(native(list), index, &mut name, &mut value, &mut size);
-            (code == bindings::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| RawHeader {
-                name: CStr::from_ptr(name).to_bytes(),
-                value: (!value.is_null()).then(|| slice::from_raw_parts(value.cast(), size)),
+            (code == bindings::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| {
+                let value = (!value.is_null()).then(|| slice::from_raw_parts(value.cast(), size));
+                (CStr::from_ptr(name).to_bytes(), value)
             })
         }
     })
 }
 
-pub(crate) fn push(list: &mut OwnedHeaders, RawHeader { name, value }: RawHeader<'_>) {
+pub(crate) fn push(list: &mut OwnedHeaders, name: &[u8], value: Option<&[u8]>) {
     // SAFETY: The list is borrowed exclusively. librdkafka copies the given number of bytes, and cannot fail.
     unsafe {
         bindings::rd_kafka_header_add(

@@ -10,11 +10,11 @@ use rdkafka::{Message as _, Offset, TopicPartitionList, consumer::Consumer as _,
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
+pub use crate::end_offsets::Ends;
 use crate::{
     Error, KafkaOptions, Offsets, Received, admin,
     login::Login,
     plain_client::{self, Plain},
-    verbatim::Verbatim,
 };
 
 /// The longest wait for a record in one poll.
@@ -108,7 +108,7 @@ pub async fn read_from(
 
 /// Reads the committed records of a topic between two sets of offsets, in bounded memory.
 pub struct RangeReader {
-    records: mpsc::Receiver<Vec<Verbatim>>,
+    records: mpsc::Receiver<Vec<Received>>,
     /// The task that reads the topic. After the `records` receiver is dropped, the task stops at its next batch.
     task: Option<JoinHandle<Result<(), Error>>>,
 }
@@ -156,11 +156,6 @@ impl RangeReader {
     /// # Errors
     /// Returns the same errors as [`read_all`].
     pub async fn next_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
-        Ok(self.next_verbatim().await?.map(|batch| batch.into_iter().map(|record| record.received).collect()))
-    }
-
-    #[doc(hidden)]
-    pub async fn next_verbatim(&mut self) -> Result<Option<Vec<Verbatim>>, Error> {
         if let Some(batch) = self.records.recv().await {
             return Ok(Some(batch));
         }
@@ -201,7 +196,7 @@ async fn fold_ranges<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (options, topic) = (options.clone(), topic.to_owned());
     let read = move || {
-        read_ranges(&options, &topic, &ranges, timeout, |record| visit(&mut state, record.received))?;
+        read_ranges(&options, &topic, &ranges, timeout, |record| visit(&mut state, record))?;
         Ok(state)
     };
     tokio::task::spawn_blocking(read).await?
@@ -226,7 +221,7 @@ pub async fn follow(
         while !shutdown.is_cancelled() {
             login.update(consumer.client());
             match consumer.poll(POLL_TIMEOUT) {
-                Some(Ok(message)) => visit(Verbatim::from_message(&message).received),
+                Some(Ok(message)) => visit(Received::from_message(&message)),
                 Some(Err(error)) => fail_if_fatal(error)?,
                 None => {}
             }
@@ -275,7 +270,7 @@ fn read_ranges(
     topic: &str,
     ranges: &[Range<i64>],
     timeout: Duration,
-    mut visit: impl FnMut(Verbatim) -> ControlFlow<()>,
+    mut visit: impl FnMut(Received) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     if ranges.iter().all(Range::is_empty) {
         return Ok(());
@@ -299,7 +294,7 @@ fn read_ranges(
                     unfinished.remove(&partition);
                 }
                 if offset < end(partition) {
-                    if visit(Verbatim::from_message(&message)).is_break() {
+                    if visit(Received::from_message(&message)).is_break() {
                         return Ok(());
                     }
                     deadline = Instant::now() + timeout;

@@ -1,8 +1,8 @@
-//! Record headers in librdkafka's representation.
+//! A record to send, with its headers in librdkafka's representation.
 
 use rdkafka::message::OwnedHeaders;
 
-use crate::raw_headers::{self, RawHeader};
+use crate::raw_headers;
 
 /// The number of headers that Brew's outbox relay usually puts on a record. The list grows if there are more.
 const INITIAL_CAPACITY: usize = 8;
@@ -18,12 +18,35 @@ pub struct Record<'a> {
     pub payload: &'a [u8],
     /// The record's headers, in order.
     pub headers: Headers,
+    /// If set, the key is sent as null, and `key` only chooses the partition.
+    pub has_null_key: bool,
+    /// If set, the value is sent as null instead of `payload`.
+    pub has_null_value: bool,
+    /// The record's partition. If the topic has no such partition, the key chooses one.
+    pub partition: Option<usize>,
+    /// The record's timestamp, as a Unix time. The default is the time of sending.
+    pub timestamp_ms: Option<i64>,
 }
 
-impl Record<'_> {
+impl<'a> Record<'a> {
+    /// Creates a record whose key and value are not null, for the partition of its key.
+    #[must_use]
+    pub fn new(topic: &'a str, key: &'a [u8], payload: &'a [u8], headers: Headers) -> Self {
+        Self {
+            topic,
+            key,
+            payload,
+            headers,
+            has_null_key: false,
+            has_null_value: false,
+            partition: None,
+            timestamp_ms: None,
+        }
+    }
+
     /// The size of the key, value and headers in bytes, without protocol overhead.
     pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + self.payload.len() + self.headers.bytes()
+        self.key.len() + self.payload.len() + self.headers.bytes
     }
 }
 
@@ -32,30 +55,8 @@ impl Record<'_> {
 #[derive(Debug, Clone, Default)]
 pub struct Headers {
     list: Option<OwnedHeaders>,
+    /// The total size of the names and values.
     bytes: usize,
-    /// Whether the tombstone header is present. If so, an empty record value is sent as null.
-    pub(crate) is_tombstone: bool,
-    /// This is here because a new field in `Record` would break users' struct literals.
-    pub(crate) exact: Option<Exact>,
-}
-
-/// The parts of another producer's record that `Record` cannot express.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Exact {
-    /// The record's timestamp, as a Unix time. The default is the time of sending.
-    pub timestamp_ms: Option<i64>,
-    /// The record's partition. If the topic has no such partition, the key chooses one.
-    pub partition: Option<usize>,
-    /// If set, `Record::key` only chooses the partition.
-    pub has_null_key: bool,
-    /// If set, `Record::payload` is ignored.
-    pub has_null_value: bool,
-}
-
-impl From<Exact> for Headers {
-    fn from(exact: Exact) -> Self {
-        Self { exact: Some(exact), ..Self::default() }
-    }
 }
 
 impl Headers {
@@ -65,26 +66,15 @@ impl Headers {
         self.with_nullable(name, Some(value.as_ref()))
     }
 
-    #[doc(hidden)]
+    /// Appends a header whose name can be any bytes, and whose value can be null.
     #[must_use]
     pub fn with_nullable(self, name: impl AsRef<[u8]>, value: Option<&[u8]>) -> Self {
         let name = name.as_ref();
         let mut list = self.list.unwrap_or_else(|| OwnedHeaders::new_with_capacity(INITIAL_CAPACITY));
-        raw_headers::push(&mut list, RawHeader { name, value });
-        Self {
-            list: Some(list),
-            bytes: self.bytes + name.len() + value.map_or(0, <[u8]>::len),
-            exact: self.exact,
-            is_tombstone: self.is_tombstone || name == events::header::TOMBSTONE.as_bytes(),
-        }
+        raw_headers::push(&mut list, name, value);
+        Self { list: Some(list), bytes: self.bytes + name.len() + value.map_or(0, <[u8]>::len) }
     }
 
-    /// The total size of the names and values in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Keeps `exact`, because each phase of a batch computes the record's partition again.
     pub(crate) fn take_list(&mut self) -> Option<OwnedHeaders> {
         self.list.take()
     }

@@ -7,7 +7,9 @@ use events::{Place, header, topic};
 use tokio::time::Instant;
 
 use crate::{
-    Error, KafkaOptions, Producer, Received, Record, SendOutcome, received::first_place, verbatim::Omissions,
+    Error, Header, KafkaOptions, Received, Record,
+    producer::{Producer, SendOutcome},
+    received::first_place,
 };
 
 /// A redrive adds this to `max_message_bytes`, to leave room for librdkafka's overhead per record.
@@ -41,13 +43,14 @@ impl DeadLetter {
     pub fn read(mut received: Received) -> Option<Self> {
         // The original record can have headers of these names too, so the last one counts.
         for wanted in ADDED_HEADERS {
-            let position = received.headers.iter().rposition(|(name, _)| name == wanted)?;
+            let position = received.headers.iter().rposition(|header| header.name == wanted)?;
             received.headers[position..].rotate_left(1);
         }
 
         let (original, added) = received.headers.split_at(received.headers.len() - ADDED_HEADERS.len());
-        let text =
-            |index: usize| added.get(index).map(|(_, value)| String::from_utf8_lossy(value).into_owned());
+        let text = |index: usize| {
+            added.get(index).map(|header| String::from_utf8_lossy(header.pair().1).into_owned())
+        };
         let (reason, at, consumer) = (text(0)?, text(1)?, text(3)?);
         let origin: Place = text(2)?.parse().ok().filter(|origin: &Place| topic::is_name(&origin.topic))?;
         let first_place = first_place(original, origin.clone());
@@ -56,70 +59,58 @@ impl DeadLetter {
 
     /// The failed record's headers, in order and without the dead-letter headers.
     #[must_use]
-    pub fn original_headers(&self) -> &[(String, Vec<u8>)] {
+    pub fn original_headers(&self) -> &[Header] {
         &self.received.headers[..self.received.headers.len().saturating_sub(ADDED_HEADERS.len())]
     }
 
-    /// Rebuilds the dead letter itself byte for byte, for its own partition.
-    fn copy(&self, omissions: &Omissions) -> Record<'_> {
-        let Received { topic, partition, key, payload, headers, .. } = &self.received;
-        Record { topic, key, payload, headers: omissions.restore(headers, usize::try_from(*partition).ok()) }
-    }
-
     /// Whether the headers name the consumer and the topic to which this record's dead-letter topic belongs.
-    #[doc(hidden)]
     #[must_use]
     pub fn names_its_topic(&self) -> bool {
         topic::dead_letter(&self.origin.topic, &self.consumer) == self.received.topic
     }
-}
 
-/// A dead letter to send back.
-pub struct Redrive<'a> {
-    /// The dead letter.
-    pub letter: &'a DeadLetter,
-    /// The omissions of the dead letter's record.
-    pub omissions: Option<&'a Omissions>,
-    /// The source topic of the dead-letter topic. A header could name any topic.
-    pub topic: &'a str,
-}
+    /// Rebuilds the dead letter itself byte for byte, for its own partition.
+    fn copy(&self) -> Record<'_> {
+        let Received { topic, partition, headers, .. } = &self.received;
+        Record { partition: usize::try_from(*partition).ok(), ..self.received.copy(topic, headers) }
+    }
 
-impl Redrive<'_> {
     /// Rebuilds the failed record byte for byte, for its original partition. Adds a `redriven-from` header with the
     /// original position, unless the record already has a valid one.
-    fn record(&self) -> Record<'_> {
-        let DeadLetter { received, origin, first_place, .. } = self.letter;
-        let omissions = self.omissions.cloned().unwrap_or_else(|| Omissions::assumed(received));
-        let mut headers = omissions.restore(self.letter.original_headers(), origin.partition.try_into().ok());
-        if first_place == origin {
-            headers = headers.with(header::REDRIVEN_FROM, first_place.to_string());
+    fn original<'a>(&'a self, topic: &'a str) -> Record<'a> {
+        let mut record = self.received.copy(topic, self.original_headers());
+        record.partition = self.origin.partition.try_into().ok();
+        if self.first_place == self.origin {
+            record.headers = record.headers.with(header::REDRIVEN_FROM, self.first_place.to_string());
         }
-        Record { topic: self.topic, key: &received.key, payload: &received.payload, headers }
+        record
     }
 }
 
-/// Sends failed records back, and waits up to `timeout` for the acks. If one fails, the later records with its key are
-/// not written.
-pub async fn redrive_to(
+/// Sends the failed records of `letters` back to `topic`, and waits up to `timeout` for the acks. The caller names the
+/// topic, because a dead letter's header could name any.
+///
+/// A key's records are written in the given order. If one fails, the later ones are not written. Repeating a redrive
+/// after a crash creates duplicates, which the consumer's inbox skips.
+///
+/// # Errors
+/// Returns an error if the producer cannot connect. All other failures are reported in the outcome.
+pub async fn redrive(
     options: &KafkaOptions,
-    letters: &[Redrive<'_>],
+    topic: &str,
+    letters: &[DeadLetter],
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
-    let records: Vec<Record<'_>> = letters.iter().map(Redrive::record).collect();
-    send_copies(options, records, timeout).await
+    send_copies(options, letters.iter().map(|letter| letter.original(topic)).collect(), timeout).await
 }
 
 /// Writes dead letters to their own partitions again, and waits up to `timeout` for the acks.
 pub async fn renew(
     options: &KafkaOptions,
-    letters: &[(&DeadLetter, &Omissions)],
+    letters: &[DeadLetter],
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
-    let mut records = Vec::with_capacity(letters.len());
-    for (letter, omissions) in letters {
-        records.push(letter.copy(omissions));
-    }
-    send_copies(options, records, timeout).await
+    send_copies(options, letters.iter().map(DeadLetter::copy).collect(), timeout).await
 }
 
 async fn send_copies(

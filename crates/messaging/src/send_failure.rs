@@ -2,14 +2,12 @@
 //!
 //! The outbox stores a reason as text, and librdkafka logs some errors only as text. This module is the only place that
 //! interprets such a text. The texts of every release must stay readable.
-#![allow(missing_docs, reason = "internal; `fix` describes each variant")]
+#![expect(missing_docs, reason = "`fix` describes each variant")]
 
 /// The reason for a partition to which the ACLs deny writes.
 pub const NOT_AUTHORIZED: &str = "not authorized";
 /// The reason for a delay by a quota.
 pub const THROTTLED: &str = "Kafka throttles this client";
-/// The start of the reason for a row that Postgres cannot return.
-pub const UNREADABLE: &str = "the row cannot be read";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendFailure {
@@ -72,7 +70,7 @@ impl SendFailure {
         let by_prefix = [
             ("invalid topic name", Self::InvalidTopic),
             ("record of ", Self::TooLarge),
-            (UNREADABLE, Self::UnreadableRow),
+            ("the row cannot be read", Self::UnreadableRow),
             ("the bridge of ", Self::UnmappedByBridge),
             ("the connector cannot map ", Self::UnmappedByConnector),
             ("refused by the broker", Self::Record(error)),
@@ -169,6 +167,16 @@ impl KafkaError {
                 "check the topic, its leaders and the brokers' logs"
             }
         }
+    }
+}
+
+/// Describes the broker's refusal of writes to `topic`. Returns `None` if `reason` means that the topic is only
+/// missing, or that a partition does not respond.
+#[must_use]
+pub fn refusal(topic: &str, reason: &str) -> Option<String> {
+    match SendFailure::parse(reason).kafka_error() {
+        error if error.is_denial() => Some(format!("not authorized to write to {topic}")),
+        error => error.stops_partition().then(|| format!("the broker refuses writes to {topic}: {reason}")),
     }
 }
 

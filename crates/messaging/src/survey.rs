@@ -1,6 +1,6 @@
 //! Reads what a consumer needs to check its position in a partition.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 
@@ -9,7 +9,7 @@ use crate::{
     group::{Group, TIMEOUT},
     native,
     offsets::METADATA,
-    plain_client::Plain,
+    plain_client::{Plain, discard_events},
 };
 
 /// A group's committed offset.
@@ -42,7 +42,6 @@ pub struct PartitionLog {
 
 impl Group {
     /// Returns the state of each partition of `topic` that has a leader.
-    #[doc(hidden)]
     pub async fn survey(
         &self,
         topic: &str,
@@ -50,8 +49,7 @@ impl Group {
     ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Error> {
         let topic = topic.to_owned();
         let run = move |client: &Plain| {
-            // Connection errors would pile up in the client's event queue.
-            while client.poll(Duration::from_millis(1)).is_some() {}
+            discard_events(client);
             survey(client, &topic, unix_ms).map_err(Error::kafka("check the partitions"))
         };
         self.client.run(run).await
@@ -80,7 +78,7 @@ fn survey(
 
     let committed = client.committed_offsets(list.clone(), TIMEOUT)?;
     let starts = list_offsets(Offset::Beginning)?;
-    // The end stands in for a time after the last record, so it must be read first.
+    // A time after the last record yields the end offset, so read the end first.
     let ends = list_offsets(Offset::End)?;
     let at_time = unix_ms.map(|time| list_offsets(Offset::Offset(time))).transpose()?;
 

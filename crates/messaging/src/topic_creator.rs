@@ -6,7 +6,7 @@ use futures::future::join_all;
 use rdkafka::{
     admin::{AdminClient, AdminOptions, ResourceSpecifier},
     client::Client,
-    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+    error::{KafkaResult, RDKafkaErrorCode},
 };
 use tokio::sync::OnceCell;
 
@@ -93,7 +93,7 @@ impl<'a> Creator<'a> {
         for topic in topics {
             match self.request(&topic, self.creation).await {
                 Ok(None) => {}
-                Ok(Some(refusal)) => result = Err(refusal.into_error(topic.name, self.creation)),
+                Ok(Some(refusal)) => result = Err(refusal.into_error(topic.name)),
                 Err(error) => return self.close().await.and(Err(error)),
             }
         }
@@ -140,7 +140,7 @@ impl<'a> Creator<'a> {
                 None => return Err(unsafe_default(spec)),
             }
         }
-        Err(refusal.into_error(complete.name, self.creation))
+        Err(refusal.into_error(complete.name))
     }
 
     fn new_topic(&self, spec: &TopicSpec) -> NewTopic {
@@ -210,17 +210,9 @@ impl TopicRefusal {
         matches!(self.code, InvalidConfig | InvalidRequest | PolicyViolation)
     }
 
-    fn into_error(self, topic: String, creation: Creation) -> Error {
+    fn into_error(self, topic: String) -> Error {
         let problem = match self.code {
             RDKafkaErrorCode::TopicAuthorizationFailed => "not authorized to create it".to_owned(),
-            // Callers match `Error::Kafka`, which has no field for the reason.
-            code if creation == Creation::Apply => {
-                tracing::warn!(topic, reason = self.reason, "the broker refuses to create a topic");
-                return Error::Kafka {
-                    context: "failed to create a topic",
-                    source: KafkaError::AdminOp(code),
-                };
-            }
             code => format!("the broker refuses to create it: {} ({code:?})", self.reason),
         };
         Error::Configuration { topic, problem }

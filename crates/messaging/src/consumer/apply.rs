@@ -2,7 +2,6 @@
 
 use std::{
     fmt::Display,
-    future::Future,
     ops::Add,
     sync::Arc,
     time::{Duration, Instant},
@@ -11,18 +10,17 @@ use std::{
 use telemetry::Reason;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    DeadLetters, Error, HeldBack, Offsets, Received,
-    processing::{APPLY_TIMEOUT, Attempt, event_id_of, trace_id_of},
-    verbatim::Verbatim,
-};
-
 use super::{
-    Progress, Step,
-    error::{ApplyError, BatchError},
+    error::{ApplyError, ErrorKind},
     retry::backoff,
     source::Source,
+    tracking::{HeldBack, Progress, Step},
     waiting::{Verdict, Waiting},
+};
+use crate::{
+    Error, Offsets, Received,
+    dead_letter::DeadLetters,
+    processing::{APPLY_TIMEOUT, event_id_of, trace_id_of},
 };
 
 /// Records that have failed this often in a row are split, because one of them may be the cause.
@@ -59,12 +57,12 @@ pub(super) enum Applied {
 
 struct Item<'r, T> {
     event: Arc<T>,
-    record: &'r Verbatim,
+    record: &'r Received,
 }
 
 /// A batch, and the member that applies it.
 pub(super) struct Batch<'a, 'c, G> {
-    pub(super) records: &'a [Verbatim],
+    pub(super) records: &'a [Received],
     pub(super) source: &'a mut Source<'c>,
     pub(super) writer: &'a mut DeadLetters,
     pub(super) waiting: &'a mut Waiting,
@@ -87,7 +85,7 @@ where
     where
         E: Display,
         A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
-        F: Future<Output = Result<Progress, BatchError>>,
+        F: Future<Output = Result<Progress, ApplyError>>,
     {
         if self.prepare_offsets().await? {
             return Ok(Applied::Stopped);
@@ -140,7 +138,7 @@ where
     async fn apply_items<T, A, F>(&mut self, items: Vec<Item<'_, T>>, apply: &A) -> Result<Applied, Error>
     where
         A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
-        F: Future<Output = Result<Progress, BatchError>>,
+        F: Future<Output = Result<Progress, ApplyError>>,
     {
         // A stack of the parts of the batch that are still to be applied. A failed part may be split in two.
         let mut parts = vec![items];
@@ -163,25 +161,24 @@ where
             let records = Vec::from_iter(part.iter().map(|item| item.record));
             let steps = self.source.tracker.steps_to_apply(&records, self.records, self.waiting);
             let events = part.iter().map(|item| Arc::clone(&item.event)).collect();
-            let Attempt { result, trace_id } = Attempt::run(Box::pin(apply(events, steps.clone()))).await;
-
-            let is_stopped = match (result, records.as_slice()) {
-                (Ok(Progress::Behind(offsets)), _) => return Ok(Applied::Behind(offsets)),
-                (Ok(Progress::Applied(held)), _) => {
+            let error = match Box::pin(apply(events, steps.clone())).await {
+                Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
+                Ok(Progress::Applied(held)) => {
                     self.source.tracker.stepped(&steps);
                     delays = backoff();
                     failures = 0;
                     self.settle(&records, held).await?;
                     // The rest of the batch may stall, and the shop's restore check must see what was consumed.
                     self.source.tracker.store_steps(&steps);
-                    false
+                    continue;
                 }
-                (
-                    Err(BatchError::Apply(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_)))),
-                    _,
-                ) => {
+                Err(error) => error,
+            };
+
+            let is_stopped = match (&error.kind, records.as_slice()) {
+                (ErrorKind::Conflict | ErrorKind::Unavailable, _) => {
                     let delay = delays.next().unwrap_or_default();
-                    log_retry(&records, &error, trace_id, delay);
+                    log_retry(&records, &error, delay);
 
                     // A part that has timed out may be too large for a slow handler.
                     failures += 1;
@@ -190,19 +187,17 @@ where
                     parts.extend([rest, part]);
                     self.source.wait(delay, self.shutdown).await?
                 }
-                (Err(BatchError::Apply(ApplyError::Data(reason))), [record]) => {
-                    self.dead_letter(record, reason).await?
-                }
-                (Err(BatchError::Event { event_type, culprit, reason }), [record]) => {
-                    match self.waiting.record_failure(record, event_type, culprit, Instant::now()) {
-                        Verdict::DeadLetter => self.dead_letter(record, reason).await?,
+                (ErrorKind::Data, [record]) => self.dead_letter(record, error.reason).await?,
+                (ErrorKind::Event { event_type, culprit }, [record]) => {
+                    match self.waiting.record_failure(record, event_type.clone(), *culprit, Instant::now()) {
+                        Verdict::DeadLetter => self.dead_letter(record, error.reason).await?,
                         Verdict::Wait { attempts } => {
-                            log_wait(record, &reason, trace_id, attempts);
+                            log_wait(record, &error, attempts);
                             false
                         }
                     }
                 }
-                (Err(_), _) => {
+                (ErrorKind::Data | ErrorKind::Event { .. }, _) => {
                     let rest = part.split_off(part.len() / 2);
                     parts.extend([rest, part]);
                     false
@@ -220,7 +215,7 @@ where
     async fn finish_offsets<T, A, F>(&mut self, apply: &A) -> Result<Applied, Error>
     where
         A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
-        F: Future<Output = Result<Progress, BatchError>>,
+        F: Future<Output = Result<Progress, ApplyError>>,
     {
         for delay in backoff() {
             if self.source.tracker.may_have_lost(self.waiting) {
@@ -258,9 +253,8 @@ where
         Ok(Applied::Stopped)
     }
 
-    /// Settles the records of a committed transaction. Those in `held` become dead letters, because their aggregate is
-    /// blocked.
-    async fn settle(&mut self, records: &[&Verbatim], held: Vec<HeldBack>) -> Result<(), Error> {
+    /// Settles the records of a committed transaction. Dead-letters the records in `held`, whose aggregate is blocked.
+    async fn settle(&mut self, records: &[&Received], held: Vec<HeldBack>) -> Result<(), Error> {
         let blocked = held.into_iter().filter_map(|held| Some((*records.get(held.position)?, held.reason)));
         let blocked = Vec::from_iter(blocked);
         let dead_letters = blocked.len() as u64;
@@ -280,7 +274,7 @@ where
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
     /// causes only a duplicate dead letter. In the opposite order, a crash could leave the aggregate blocked, and an
     /// operator would have no dead letter to redrive.
-    async fn dead_letter(&mut self, record: &Verbatim, reason: Reason) -> Result<bool, Error> {
+    async fn dead_letter(&mut self, record: &Received, reason: Reason) -> Result<bool, Error> {
         log_rejection(record, &reason);
         self.write(vec![(record, reason.text().to_owned())]).await?;
         self.waiting.record_dead_letter(record);
@@ -288,9 +282,9 @@ where
 
         let Some(on_dead_letter) = self.on_dead_letter else { return Ok(false) };
         for delay in backoff() {
-            let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.received.clone())).await;
+            let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.clone())).await;
             let recorded =
-                recorded.unwrap_or_else(|_| Err(ApplyError::Unavailable(Reason::plain("timed out"))));
+                recorded.unwrap_or_else(|_| Err(ApplyError::unavailable(Reason::plain("timed out"))));
             let Err(error) = recorded else { return Ok(false) };
             tracing::warn!(%error, place = %record.place(), ?delay, "failed to record the dead letter; retrying");
             if self.source.wait(delay, self.shutdown).await? {
@@ -302,9 +296,9 @@ where
 
     /// Writes dead letters, and retries until it succeeds or shutdown begins. This consumer group member keeps its
     /// partitions meanwhile, because another member could not write these dead letters either.
-    async fn write(&mut self, mut letters: Vec<(&Verbatim, String)>) -> Result<(), Error> {
+    async fn write(&mut self, mut letters: Vec<(&Received, String)>) -> Result<(), Error> {
         let mut delays = backoff();
-        while let Err(error) = self.writer.write_verbatim(&mut letters).await {
+        while let Err(error) = self.writer.write(&mut letters).await {
             if self.source.wait(delays.next().unwrap_or_default(), self.shutdown).await? {
                 return Err(error);
             }
@@ -313,30 +307,31 @@ where
     }
 }
 
-fn log_retry(part: &[&Verbatim], error: &ApplyError, trace_id: Option<String>, delay: Duration) {
+fn log_retry(part: &[&Received], error: &ApplyError, delay: Duration) {
     let alone = part.first().filter(|_| part.len() == 1);
     let key = alone.and_then(|record| record.aggregate());
     let place = alone.map(|record| tracing::field::display(record.place()));
     let event_id = alone.and_then(|record| event_id_of(record));
 
+    let trace_id = error.trace_id.as_deref();
     let records = part.len();
     tracing::warn!(%error, key, place, event_id, trace_id, records, ?delay, "failed to apply the batch; retrying");
 }
 
 /// Logs ever fewer attempts, because thousands of events can wait.
-fn log_wait(record: &Verbatim, error: &Reason, trace_id: Option<String>, attempts: u32) {
+fn log_wait(record: &Received, error: &ApplyError, attempts: u32) {
     if attempts.is_power_of_two() {
         let key = record.aggregate();
         let place = record.place();
         let event_id = event_id_of(record);
         tracing::warn!(
-            %error, key, %place, event_id, trace_id, attempts,
+            error = %error.reason, key, %place, event_id, trace_id = error.trace_id, attempts,
             "failed to apply the event; it waits for a retry"
         );
     }
 }
 
-fn log_rejection(record: &Verbatim, error: &Reason) {
+fn log_rejection(record: &Received, error: &Reason) {
     let key = record.aggregate();
     let place = record.place();
     let event_id = event_id_of(record);

@@ -181,6 +181,10 @@ impl Client {
         Ok(tokio::task::spawn_blocking(fetch).await?.ok().map(|(oldest, _)| oldest))
     }
 
+    pub(super) fn context(&self) -> &MemberContext {
+        self.inner.context()
+    }
+
     /// The offsets that this member expects to find stored in the database.
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
         self.inner.context().expected()

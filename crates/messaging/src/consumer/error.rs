@@ -1,46 +1,68 @@
 //! The error of an attempt to apply a batch.
 
+use std::fmt;
+
 use telemetry::Reason;
 
 /// The reason why a batch was not applied. The batch has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ApplyError {
-    /// The transaction conflicted with another one, for example in a deadlock.
-    #[error("conflict: {0}")]
-    Conflict(Reason),
-    /// The database or another dependency is unavailable.
-    #[error("unavailable: {0}")]
-    Unavailable(Reason),
-    /// At least one record can never be applied.
-    #[error("bad data: {0}")]
-    Data(Reason),
+#[error("{kind}: {reason}")]
+pub struct ApplyError {
+    /// Decides what the consumer does next.
+    pub kind: ErrorKind,
+    /// The description.
+    pub reason: Reason,
+    /// The trace of the first event that the attempt processed. The batch's first record may have been ignored.
+    pub trace_id: Option<String>,
 }
 
 impl ApplyError {
-    /// The reason, whatever the kind of the error is.
+    /// Creates an error of the kind [`ErrorKind::Conflict`].
     #[must_use]
-    pub fn reason(&self) -> &Reason {
-        let (Self::Conflict(reason) | Self::Unavailable(reason) | Self::Data(reason)) = self;
-        reason
+    pub fn conflict(reason: Reason) -> Self {
+        Self { kind: ErrorKind::Conflict, reason, trace_id: None }
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Unavailable`].
+    #[must_use]
+    pub fn unavailable(reason: Reason) -> Self {
+        Self { kind: ErrorKind::Unavailable, reason, trace_id: None }
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Data`].
+    #[must_use]
+    pub fn data(reason: Reason) -> Self {
+        Self { kind: ErrorKind::Data, reason, trace_id: None }
     }
 }
 
-/// Extends [`ApplyError`], whose variants are released.
-#[derive(Debug, thiserror::Error)]
-pub enum BatchError {
-    /// The error is handled according to its kind.
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    /// The batch's only event has failed, and may heal. It waits while other keys go on.
-    #[error("{reason}")]
+/// The kinds of an [`ApplyError`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The transaction conflicted with another one, for example in a deadlock.
+    Conflict,
+    /// The database or another dependency is unavailable.
+    Unavailable,
+    /// At least one record can never be applied.
+    Data,
+    /// The batch's only event has failed, and may succeed later. It waits while other keys go on.
     Event {
         /// Successes of this type show that the handler works.
         event_type: String,
         /// What the error points to.
         culprit: Culprit,
-        /// The handler's error.
-        reason: Reason,
     },
+}
+
+impl fmt::Display for ErrorKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Conflict => "conflict",
+            Self::Unavailable => "unavailable",
+            Self::Data => "bad data",
+            Self::Event { .. } => "failed event",
+        })
+    }
 }
 
 /// What an event's error points to.

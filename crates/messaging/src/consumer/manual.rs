@@ -26,7 +26,7 @@ impl ManualMember {
     }
 
     fn of(client: Client) -> Self {
-        client.inner.context().is_manual.store(true, Relaxed);
+        client.context().is_manual.store(true, Relaxed);
         Self { client }
     }
 
@@ -78,7 +78,7 @@ impl ManualMember {
     /// Returns the partitions that librdkafka does not fetch. [`Self::seek`] restarts them.
     #[must_use]
     pub fn take_stalled(&self) -> Vec<TopicPartition> {
-        names(self.client.inner.context().take_stalled())
+        names(self.client.context().take_stalled())
     }
 
     /// Discards the prefetched records of `name`, and reads on from `offset`.

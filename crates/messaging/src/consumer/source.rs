@@ -65,7 +65,7 @@ impl<'a> Source<'a> {
 
         let first = loop {
             if waiting.is_empty() && self.buffered.is_empty() {
-                self.client.inner.context().has_revocation.store(false, Relaxed);
+                self.client.context().has_revocation.store(false, Relaxed);
             }
             self.client.reassign_stalled_partitions();
             if self.tracker.is_check_due() {

@@ -12,8 +12,13 @@ use rdkafka::{
 };
 use tokio::time::Instant;
 
-use super::ConsumerOptions;
-use crate::{Error, Group, KafkaOptions, group::TIMEOUT, native, plain_client::Plain};
+use super::options::ConsumerOptions;
+use crate::{
+    Error, KafkaOptions,
+    group::{Group, TIMEOUT},
+    native,
+    plain_client::{Plain, discard_events},
+};
 
 /// A batch starts only if the ids were checked this recently. librdkafka waits as long after a failed fetch, such as
 /// one from a deleted topic.
@@ -36,7 +41,7 @@ impl TopicIds {
         self.ids.get(topic).copied()
     }
 
-    /// Makes the next check ask Kafka.
+    /// Forces the next check to query Kafka.
     pub(super) fn expire(&mut self) {
         self.fresh_until = None;
     }
@@ -82,8 +87,7 @@ impl TopicIds {
 
 /// Omits the topics that are missing or denied, because the member still reads the others.
 fn describe(client: &Plain, topics: Vec<String>) -> Result<BTreeMap<String, u128>, Error> {
-    // Connection errors would pile up in the client's event queue.
-    while client.poll(Duration::from_millis(1)).is_some() {}
+    discard_events(client);
 
     let mut ids = BTreeMap::new();
     for topic in topics {

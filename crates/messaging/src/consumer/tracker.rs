@@ -69,7 +69,7 @@ impl<'a> Tracker<'a> {
 
     /// Whether another member may now own a waiting record, or one that would have to queue behind it.
     pub(super) fn may_have_lost(&self, waiting: &Waiting) -> bool {
-        !waiting.is_empty() && self.client.inner.context().has_revocation.load(Relaxed)
+        !waiting.is_empty() && self.client.context().has_revocation.load(Relaxed)
     }
 
     /// Returns the steps of the transaction that applies `part`, which is a part of `batch`.

@@ -1,34 +1,33 @@
 //! Detects that a consumer's database has lost transactions, for example in a restore.
 //!
-//! A **tracked** consumer stores each partition's next offset in its database, in the transaction that applies the
+//! The consumer stores each partition's next offset in its database, in the transaction that applies the
 //! records. The consumer commits that offset to Kafka afterwards. The database's offset is therefore never lower than
 //! Kafka's, unless the database has lost transactions. The consumer compares the two offsets in an **offset check**,
 //! which runs every five seconds and after partitions are assigned. If the database's offset is lower, the consumer
 //! commits it to Kafka, and reads the partition again from there.
 //!
-//! A tracked consumer's offset commits carry [`METADATA`]. A committed offset without that metadata was set by an
-//! operator or by an older version of Brew. The consumer accepts such an offset without comparing it with the
+//! The consumer's offset commits carry [`METADATA`], which makes them **tracked**. An offset without it was set by an
+//! operator or by another program. The consumer accepts such an offset without comparing it with the
 //! database's offset. It stores that offset in the database, and then commits it again with the metadata.
 //!
 //! A **gap** is a range of offsets that Kafka deleted before the consumer read them. The step that passes a gap carries
 //! it, so that one transaction stores both.
 //!
-//! The database also has each topic's id. An offset beside another id belongs to a deleted topic, and counts as 0. The
-//! consumer therefore returns to the start of the new topic. Its first step from there stores the new id, and a gap.
+//! The database also has each topic's id. If that id is outdated, the stored offset is of a deleted topic, and counts
+//! as 0. The consumer therefore returns to the start of the new topic. Its first step stores the new id, and a gap.
 //!
 //! While a record waits, its partition's offset stands still although later records are applied. The offset then cannot
-//! reveal a restore. Each transaction on that partition therefore stores a new **stamp** beside the offset, and checks
+//! reveal a restore. Each transaction on that partition therefore stores a new **stamp** with the offset, and checks
 //! that the database has the member's previous one.
 
 use std::{collections::BTreeMap, ops::Range};
 
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::{Offsets, offsets::METADATA, verbatim::Verbatim};
+use crate::{Offsets, Received, offsets::METADATA};
 
 /// A change of one partition's offset in the consumer's database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Step {
     /// The partition's topic.
     pub topic: String,
@@ -41,8 +40,10 @@ pub struct Step {
     pub from: i64,
     /// The offset to store.
     pub to: i64,
-    pub(super) gap: Option<Range<i64>>,
-    pub(super) stamps: Stamps,
+    /// The offsets that the step passes although Kafka deleted them unread.
+    pub gap: Option<Range<i64>>,
+    /// The stamps to check and to store.
+    pub stamps: Stamps,
 }
 
 /// The stamps of one step. Each is the member's clock, in microseconds since 1970.
@@ -67,6 +68,13 @@ impl Step {
         }
     }
 
+    /// Returns a step that only verifies that the database still has what this one has stored.
+    #[must_use]
+    pub fn check_after(&self) -> Self {
+        let stamps = Stamps { expected: self.stamps.new, new: self.stamps.new };
+        Self { topic_id: self.topic_id, stamps, ..Self::new(&self.topic, self.partition, self.to, self.to) }
+    }
+
     pub(super) fn only_renews_stamp(&self) -> bool {
         self.from == self.to && self.gap.is_none() && self.stamps.expected.is_some()
     }
@@ -77,7 +85,7 @@ impl Step {
         &self,
         log_start: i64,
         read_offset: Option<i64>,
-        records: &[Verbatim],
+        records: &[Received],
     ) -> Option<Range<i64>> {
         let is_unread = |offset: &i64| {
             !records.iter().any(|one| {
@@ -89,25 +97,6 @@ impl Step {
         let last = deleted.rfind(is_unread).unwrap_or(first);
         Some(first..last + 1)
     }
-}
-
-/// The offsets that `step` passes although Kafka deleted them unread.
-#[must_use]
-pub fn gap_of(step: &Step) -> Option<Range<i64>> {
-    step.gap.clone()
-}
-
-/// The stamps that `step` checks and stores.
-#[must_use]
-pub fn stamps_of(step: &Step) -> Stamps {
-    step.stamps
-}
-
-/// Returns a step that only verifies that the database still has what `step` has stored.
-#[must_use]
-pub fn check_after(step: &Step) -> Step {
-    let stamps = Stamps { expected: step.stamps.new, new: step.stamps.new };
-    Step { topic_id: step.topic_id, stamps, ..Step::new(&step.topic, step.partition, step.to, step.to) }
 }
 
 /// A record that was not applied, because an earlier dead letter blocks its aggregate.
@@ -128,9 +117,8 @@ impl HeldBack {
     }
 }
 
-/// The result of a transaction of a tracked consumer.
+/// The result of a consumer's transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Progress {
     /// The transaction has committed. It has applied all records except the listed ones.
     Applied(Vec<HeldBack>),
@@ -144,9 +132,8 @@ pub enum Progress {
 enum Expected {
     /// The group's committed offset has not been fetched yet.
     Unknown,
-    /// Any offset in the database is acceptable, because the group's offset in Kafka was not committed by a tracked
-    /// consumer. The value is the group's offset in Kafka, if there is one. The consumer copies it to the database the
-    /// next time that it checks the database's offsets.
+    /// Any offset in the database is acceptable, because the group's offset in Kafka is not tracked. The value is that
+    /// offset, if there is one. The next offset check copies it to the database.
     Any(Option<i64>),
     AtLeast(i64),
 }
@@ -248,13 +235,13 @@ impl ExpectedOffsets {
 
     /// Whether any of `records` comes from a partition that a rebalance has revoked. A partition that was revoked and
     /// then assigned again also counts.
-    pub(super) fn has_lost_any(&self, records: &[Verbatim]) -> bool {
-        let expected = |record: &Verbatim| self.0.get(&(record.topic.clone(), record.partition));
+    pub(super) fn has_lost_any(&self, records: &[Received]) -> bool {
+        let expected = |record: &Received| self.0.get(&(record.topic.clone(), record.partition));
         records.iter().any(|record| matches!(expected(record), None | Some(Expected::Unknown)))
     }
 }
 
 /// The offset after the last of `records` in each partition.
-pub(super) fn offsets_past<'r>(records: impl IntoIterator<Item = &'r Verbatim>) -> Offsets {
+pub(super) fn offsets_past<'r>(records: impl IntoIterator<Item = &'r Received>) -> Offsets {
     records.into_iter().map(|record| (record.topic.as_str(), record.partition, record.offset + 1)).collect()
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{acks::BrokerId, client::ClientId};
 
-/// A topic's **weight** is its partition count plus this, which stands for the topic's own state.
+/// A topic's **weight** is its partition count plus this, which accounts for the topic's own state.
 const TOPIC_WEIGHT: usize = 12;
 /// The average weight that a client may have, which is about 1 MB. Every topic gets one client regardless.
 const WEIGHT_PER_CLIENT: usize = 500;

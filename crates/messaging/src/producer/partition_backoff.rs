@@ -12,14 +12,17 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    Producer, ProducerFailure, Record,
+    Producer, ProducerFailure,
     phase::{Batch, Phase},
     pool::Load,
     refusals::Refusal,
     selection::Candidate,
     topics::PartitionId,
 };
-use crate::send_failure::{KafkaError, NOT_AUTHORIZED};
+use crate::{
+    Record,
+    send_failure::{KafkaError, NOT_AUTHORIZED},
+};
 
 /// How long to wait for the ack of the first record sent to a partition. If the timeout expires and other partitions
 /// have responded, the producer starts to skip this partition. The timeout doubles each time the partition is skipped
@@ -304,7 +307,7 @@ mod tests {
         };
         producer.backoffs = vec![expired(1), expired(2)];
         let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
-        let record = |key| Record { topic: "t", key, payload: b"", headers: Headers::default() };
+        let record = |key| Record::new("t", key, b"", Headers::default());
 
         producer
             .extend_leaderless_backoff(&Vec::from_iter(keys.iter().map(String::as_bytes).map(record)))

@@ -7,11 +7,12 @@ use events::topic;
 use tokio::time::Instant;
 
 use super::{
-    Ack, Client, Producer, Record, RefusedReason,
+    Ack, Client, Producer, RefusedReason,
     pool::Lease,
     selection::{Candidate, Limits, Selection, select},
     topics::{PartitionId, Target},
 };
+use crate::Record;
 
 /// A generous estimate of the protocol overhead per record.
 const OVERHEAD_BYTES: usize = 1024;

@@ -10,15 +10,13 @@ use rdkafka::producer::{BaseRecord, Producer as _, PurgeConfig};
 use tokio::time::Instant;
 
 use super::{
-    ACK_POLL_INTERVAL, Client, Damage, Producer, ProducerFailure, Record, RefusedReason, SendOutcome,
-    failure,
+    ACK_POLL_INTERVAL, Client, Damage, Producer, ProducerFailure, RefusedReason, SendOutcome, failure,
     partition_backoff::{AckTimeout, Responses},
     phase::{Batch, Kind, Phase},
     selection::{Candidate, load_of},
     topics::PartitionId,
 };
-use crate::record::Exact;
-use crate::send_failure::KafkaError;
+use crate::{Record, send_failure::KafkaError};
 
 /// The maximum number of phases per batch that send one record to each partition. A batch needs only a few, unless
 /// its records are sent one by one.
@@ -139,8 +137,7 @@ impl Producer {
 
     /// Blames the partitions or the records that the broker has refused. Returns the most specific failure.
     fn find_cause(&mut self, batch: &mut Batch<'_>, failure: ProducerFailure) -> ProducerFailure {
-        let mut exact_parts = batch.records.iter().filter_map(|record| record.headers.exact);
-        if exact_parts.any(|exact| exact.timestamp_ms.is_some()) {
+        if batch.records.iter().any(|record| record.timestamp_ms.is_some()) {
             self.acks.blame_records_for_timestamps();
         }
 
@@ -341,16 +338,14 @@ fn base_record<'a>(
     candidate: &Candidate<'_>,
     timestamp_ms: i64,
 ) -> BaseRecord<'a, [u8], [u8], usize> {
-    let has_null_value = record.payload.is_empty() && record.headers.is_tombstone;
-    let exact = record.headers.exact.unwrap_or(Exact { has_null_value, ..Exact::default() });
     // librdkafka would choose a random partition for a null key, but the phases must know the partition.
-    let is_fixed = exact.has_null_key || exact.partition.is_some();
+    let is_fixed = record.has_null_key || record.partition.is_some();
     BaseRecord {
-        key: (!exact.has_null_key).then_some(record.key),
-        payload: (!exact.has_null_value).then_some(record.payload),
+        key: (!record.has_null_key).then_some(record.key),
+        payload: (!record.has_null_value).then_some(record.payload),
         partition: candidate.target.partition.number.try_into().ok().filter(|_| is_fixed),
         headers: record.headers.take_list(),
         ..BaseRecord::with_opaque_to(record.topic, candidate.position)
-            .timestamp(exact.timestamp_ms.unwrap_or(timestamp_ms))
+            .timestamp(record.timestamp_ms.unwrap_or(timestamp_ms))
     }
 }

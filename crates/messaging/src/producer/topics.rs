@@ -159,7 +159,7 @@ impl Topics {
 
     fn partition_of(&self, record: &Record<'_>, topic: usize) -> PartitionId {
         let count = self.topics[topic].partitions.len();
-        let chosen = record.headers.exact.and_then(|exact| exact.partition).filter(|number| *number < count);
+        let chosen = record.partition.filter(|number| *number < count);
         PartitionId {
             topic,
             number: chosen.unwrap_or_else(|| self.partitioner.partition_of(record.key, count)),

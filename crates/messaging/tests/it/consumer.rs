@@ -6,8 +6,13 @@ use std::{
 };
 
 use events::{header, topic::dead_letter};
+use futures::{
+    TryFutureExt,
+    future::{Either, MapOk, Ready, ok},
+};
 use messaging::{
-    ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, Headers, HeldBack, Received, Record,
+    Headers, Received, Record,
+    consumer::{ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, HeldBack, Progress, Step},
 };
 use telemetry::Reason;
 use tokio_util::sync::CancellationToken;
@@ -19,11 +24,8 @@ async fn topic_with(payloads: &[&str]) -> String {
     let topic = testkit::topic(&options, Some(NAME)).await;
     let batch: Vec<Record<'_>> = payloads
         .iter()
-        .map(|payload| Record {
-            topic: &topic,
-            key: b"one-key",
-            payload: payload.as_bytes(),
-            headers: Headers::default().with("kept", b"\xff\x00"),
+        .map(|payload| {
+            Record::new(&topic, b"one-key", payload.as_bytes(), Headers::default().with("kept", b"\xff\x00"))
         })
         .collect();
     testkit::send(&options, batch).await;
@@ -54,6 +56,21 @@ pub(crate) fn ignore_dead_letter(_: Received) -> std::future::Ready<Result<(), A
     std::future::ready(Ok(()))
 }
 
+type Stepped<F> = Either<Ready<Result<Progress, ApplyError>>, MapOk<F, fn(Vec<HeldBack>) -> Progress>>;
+
+/// Simulates a database that accepts every step, and calls `apply` only for batches with records.
+pub(crate) fn records_only<T, F>(
+    apply: impl Fn(Vec<Arc<T>>) -> F,
+) -> impl Fn(Vec<Arc<T>>, Vec<Step>) -> Stepped<F>
+where
+    F: Future<Output = Result<Vec<HeldBack>, ApplyError>>,
+{
+    move |records, _steps| match records.is_empty() {
+        true => Either::Left(ok(Progress::Applied(Vec::new()))),
+        false => Either::Right(apply(records).map_ok(Progress::Applied as _)),
+    }
+}
+
 /// Consumes `topic` to its end and calls `apply` for each batch. Returns the payloads of the accepted batches in order.
 async fn consume(
     topic: &str,
@@ -68,8 +85,10 @@ async fn consume(
         std::future::ready(outcome.map(|()| Vec::new()))
     };
     let token = CancellationToken::new();
-    let totals =
-        consumer(topic, ConsumeMode::UntilIdle).run(decode, apply, ignore_dead_letter, token).await.unwrap();
+    let totals = consumer(topic, ConsumeMode::UntilIdle)
+        .run(decode, records_only(apply), ignore_dead_letter, token)
+        .await
+        .unwrap();
     (seen.into_inner().unwrap(), totals)
 }
 
@@ -99,7 +118,7 @@ async fn consumer_dead_letters_bad_records_and_applies_the_others_in_order() {
     let refuse = |batch: &[Arc<String>]| {
         let bad = batch.iter().find(|text| text.starts_with("bad"));
         bad.map_or(Ok(()), |text| {
-            Err(ApplyError::Data(Reason::quoting("a constraint", format!("constraint on {text}"))))
+            Err(ApplyError::data(Reason::quoting("a constraint", format!("constraint on {text}"))))
         })
     };
     let (seen, totals) = consume(&topic, refuse).await;
@@ -123,7 +142,7 @@ async fn consumer_dead_letters_bad_records_and_applies_the_others_in_order() {
     );
     for record in &dead {
         assert_eq!(record.key, b"one-key");
-        assert_eq!(record.headers[0], ("kept".to_owned(), b"\xff\x00".to_vec()));
+        assert_eq!(record.headers[0].pair(), ("kept", &b"\xff\x00"[..]));
         assert!(record.header(header::DEAD_ORIGIN).unwrap().starts_with(&topic));
         assert_eq!(record.header(header::DEAD_CONSUMER), Some(NAME));
         assert!(record.header(header::DEAD_AT).unwrap().contains('T'));
@@ -138,8 +157,8 @@ async fn consumer_retries_a_batch_after_transient_errors_and_loses_no_record() {
         let mut attempts = attempts.lock().unwrap();
         *attempts += 1;
         match *attempts {
-            1 => Err(ApplyError::Unavailable(Reason::plain("away"))),
-            2 => Err(ApplyError::Conflict(Reason::plain("deadlock"))),
+            1 => Err(ApplyError::unavailable(Reason::plain("away"))),
+            2 => Err(ApplyError::conflict(Reason::plain("deadlock"))),
             _ => Ok(()),
         }
     };
@@ -155,10 +174,10 @@ async fn consumer_commits_no_offset_if_it_is_stopped_during_a_database_outage() 
     let stop = shutdown.clone();
     let always_fail = |_: Vec<Arc<String>>| {
         stop.cancel();
-        std::future::ready(Err(ApplyError::Unavailable(Reason::plain("away"))))
+        std::future::ready(Err(ApplyError::unavailable(Reason::plain("away"))))
     };
     let consumer = consumer(&topic, ConsumeMode::Forever);
-    let totals = consumer.run(decode, always_fail, ignore_dead_letter, shutdown).await.unwrap();
+    let totals = consumer.run(decode, records_only(always_fail), ignore_dead_letter, shutdown).await.unwrap();
     assert_eq!(totals.records, 0);
     let (seen, _) = consume(&topic, |_| Ok(())).await;
     assert_eq!(seen, ["a"]);
@@ -173,7 +192,7 @@ async fn consumer_handles_no_later_record_until_the_dead_letter_callback_succeed
     let apply = |batch: Vec<Arc<String>>| {
         let recorded = recorded.lock().unwrap();
         let outcome = if batch.iter().any(|text| text.as_str() == "bad") {
-            Err(ApplyError::Data(Reason::plain("bad")))
+            Err(ApplyError::data(Reason::plain("bad")))
         } else {
             let is_blocked = recorded.iter().any(|payload| payload == "bad");
             let reasons = batch.iter().map(|_| is_blocked.then(|| "waits behind bad".to_owned()));
@@ -193,14 +212,15 @@ async fn consumer_handles_no_later_record_until_the_dead_letter_callback_succeed
             recorded.lock().unwrap().push(String::from_utf8(record.payload).unwrap());
         }
         std::future::ready(if is_first_attempt {
-            Err(ApplyError::Unavailable(Reason::plain("away")))
+            Err(ApplyError::unavailable(Reason::plain("away")))
         } else {
             Ok(())
         })
     };
     let options = ConsumerOptions { dead_letter_aggregates_wait: true, ..options(&topic) };
     let consumer = Consumer::new(&testkit::kafka(), &options, NAME, ConsumeMode::UntilIdle).unwrap();
-    let totals = consumer.run(decode, &apply, on_dead_letter, CancellationToken::new()).await.unwrap();
+    let totals =
+        consumer.run(decode, records_only(&apply), on_dead_letter, CancellationToken::new()).await.unwrap();
     assert_eq!(totals, Consumption { records: 5, dead_letters: 4 });
     assert_eq!(*applied.lock().unwrap(), ["a"]);
     assert_eq!(*recorded.lock().unwrap(), ["unreadable", "bad"]);

@@ -2,12 +2,16 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use messaging::{ConsumeMode, Consumer, Group, Headers, Received, Record};
+use messaging::{
+    Headers, Received, Record,
+    consumer::{ConsumeMode, Consumer},
+    group::Group,
+};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consumer::{ignore_dead_letter, options},
+    consumer::{ignore_dead_letter, options, records_only},
     false_ack::mock_cluster,
 };
 
@@ -16,7 +20,7 @@ use crate::{
 #[tokio::test]
 async fn consumer_still_reads_a_partition_after_an_offset_fetch_request_fails() {
     let (cluster, kafka) = mock_cluster("t");
-    let record = Record { topic: "t", key: b"k", payload: b"a", headers: Headers::default() };
+    let record = Record::new("t", b"k", b"a", Headers::default());
     testkit::send(&kafka, vec![record]).await;
     let moved = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR;
     cluster.request_errors(RDKafkaApiKey::OffsetFetch, &[moved]);
@@ -29,7 +33,7 @@ async fn consumer_still_reads_a_partition_after_an_offset_fetch_request_fails() 
         read.cancel();
         std::future::ready(Ok(Vec::new()))
     };
-    let consumed = consumer.run(decode, apply, ignore_dead_letter, read.clone());
+    let consumed = consumer.run(decode, records_only(apply), ignore_dead_letter, read.clone());
     tokio::time::timeout(Duration::from_secs(60), consumed).await.expect("the record to be read").unwrap();
     assert_eq!(*seen.lock().unwrap(), 1);
 }

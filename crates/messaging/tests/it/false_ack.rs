@@ -4,7 +4,11 @@
 
 use std::time::Duration;
 
-use messaging::{Headers, KafkaOptions, Producer, ProducerFailure, Record, read_all};
+use messaging::{
+    Headers, KafkaOptions, Record,
+    producer::{Producer, ProducerFailure},
+    reader::read_all,
+};
 use rdkafka::{
     ClientConfig,
     mocking::MockCluster,
@@ -42,7 +46,7 @@ pub(crate) const ERRORS: [RDKafkaRespErr; 2] = [
 const DUPLICATE_SEQUENCE: RDKafkaRespErr = RDKafkaRespErr::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER;
 
 fn records(payloads: &[String]) -> Vec<Record<'_>> {
-    let record = |payload| Record { topic: TOPIC, key: b"k", payload, headers: Headers::default() };
+    let record = |payload| Record::new(TOPIC, b"k", payload, Headers::default());
     payloads.iter().map(|payload| record(payload.as_bytes())).collect()
 }
 

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use messaging::{EmbeddedBroker, Headers, KafkaOptions, Producer, Record, RefusedReason};
+use messaging::{
+    EmbeddedBroker, Headers, KafkaOptions, Record,
+    producer::{Producer, RefusedReason},
+};
 use tokio::time::Instant;
 
 const KEYS: usize = 5;
@@ -18,12 +21,7 @@ async fn producer_keeps_each_key_in_order_when_its_queue_is_full() {
     options.client.insert("queue_buffering_max_messages".to_owned(), "10000".into());
     let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
     let keys: Vec<String> = (0..KEYS).map(|n| n.to_string()).collect();
-    let record = |n: usize| Record {
-        topic: "t",
-        key: keys[n % KEYS].as_bytes(),
-        payload: b"x",
-        headers: Headers::default(),
-    };
+    let record = |n: usize| Record::new("t", keys[n % KEYS].as_bytes(), b"x", Headers::default());
     let batch: Vec<Record<'_>> = (0..150_000).map(record).collect();
     let outcome = producer.send(batch, Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(outcome.failure, None);

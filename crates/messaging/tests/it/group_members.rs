@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use messaging::{ApplyError, ConsumeMode, Consumer, ConsumerOptions, Headers, Progress, Received, Record};
+use messaging::{
+    Headers, Received, Record,
+    consumer::{ApplyError, ConsumeMode, Consumer, ConsumerOptions, Progress},
+};
 use rdkafka::{
     ClientConfig, TopicPartitionList,
     consumer::{BaseConsumer, Consumer as _},
@@ -20,6 +23,8 @@ use rdkafka::{
 use telemetry::Reason;
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
+
+use crate::consumer::{ignore_dead_letter, records_only};
 
 /// In the concurrency test, a member that has started a batch waits this long for the other member to start one too.
 const OVERLAP_WAIT: Duration = Duration::from_millis(200);
@@ -45,10 +50,8 @@ fn options(topic: &str) -> ConsumerOptions {
 /// Sends one record for each key.
 async fn produce(topic: &str) {
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key-{n}")).collect();
-    let batch: Vec<Record<'_>> = keys
-        .iter()
-        .map(|key| Record { topic, key: key.as_bytes(), payload: b"{}", headers: Headers::default() })
-        .collect();
+    let batch: Vec<Record<'_>> =
+        keys.iter().map(|key| Record::new(topic, key.as_bytes(), b"{}", Headers::default())).collect();
     testkit::send(&testkit::kafka(), batch).await;
 }
 
@@ -71,13 +74,12 @@ fn member(topic: &str, state: &Arc<MemberState>, shutdown: &CancellationToken) -
                 state.seen.fetch_add(batch.len() as i64, Relaxed);
             }
             std::future::ready(if unavailable {
-                Err(ApplyError::Unavailable(Reason::plain("away")))
+                Err(ApplyError::unavailable(Reason::plain("away")))
             } else {
                 Ok(Vec::new())
             })
         };
-        let on_dead_letter = |_: Received| std::future::ready(Ok::<(), ApplyError>(()));
-        consumer.run(decode, apply, on_dead_letter, shutdown).await.unwrap();
+        consumer.run(decode, records_only(apply), ignore_dead_letter, shutdown).await.unwrap();
     })
 }
 
@@ -201,8 +203,7 @@ async fn consume(
             Ok(Vec::new())
         }
     };
-    let on_dead_letter = |_: Received| std::future::ready(Ok::<(), ApplyError>(()));
-    consumer.run(decode, apply, on_dead_letter, shutdown).await.unwrap();
+    consumer.run(decode, records_only(apply), ignore_dead_letter, shutdown).await.unwrap();
     seen.into_inner().unwrap()
 }
 
@@ -265,7 +266,7 @@ async fn members_are_found_with_both_group_protocols() {
     let topic = testkit::topic(&kafka, None).await;
     for protocol in ["classic", "consumer"] {
         let name = format!("{topic}-{protocol}");
-        let group = messaging::Group::new(&kafka, &name).unwrap();
+        let group = messaging::group::Group::new(&kafka, &name).unwrap();
         group.committed(std::slice::from_ref(&topic)).await.unwrap();
         assert!(!group.has_members(&name).await.unwrap());
 
@@ -307,12 +308,7 @@ async fn tracked_member_commits_past_a_trailing_transaction_marker() {
     let consumer = Consumer::new(&kafka, &options(&topic), "tester", ConsumeMode::UntilIdle).unwrap();
     let decode = |_: &Received| Ok::<_, String>(());
     let apply = |_, _| std::future::ready(Ok(Progress::Applied(Vec::new())));
-    let on_dead_letter = |_: Received| std::future::ready(Ok::<(), ApplyError>(()));
-    consumer
-        .tracked(true)
-        .run_with_steps(decode, apply, on_dead_letter, CancellationToken::new())
-        .await
-        .unwrap();
+    consumer.run(decode, apply, ignore_dead_letter, CancellationToken::new()).await.unwrap();
 
     Group::of(&topic).wait_until_committed(2, "the offset after the marker").await;
 }

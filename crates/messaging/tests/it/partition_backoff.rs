@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use messaging::{
-    EmbeddedBroker, Headers, KafkaOptions, Producer, ProducerFailure, Record, RefusedReason, SendOutcome,
-    internal::Exact, partition_of, read_all,
+    EmbeddedBroker, Headers, KafkaOptions, Partitioner, Record,
+    producer::{Producer, ProducerFailure, RefusedReason, SendOutcome},
+    reader::read_all,
 };
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use tokio::time::Instant;
@@ -18,22 +19,16 @@ const LEADERLESS: usize = 2;
 
 /// Builds ten records for each key.
 fn batch(keys: &[String]) -> Vec<Record<'_>> {
-    let each = |_| {
-        keys.iter().map(|key| Record {
-            topic: TOPIC,
-            key: key.as_bytes(),
-            payload: b"x",
-            headers: Headers::default(),
-        })
-    };
+    let each = |_| keys.iter().map(|key| Record::new(TOPIC, key.as_bytes(), b"x", Headers::default()));
     (0..10).flat_map(each).collect()
 }
 
 /// Asserts that no record for the partition [`LEADERLESS`] is acknowledged, and that the first record of each key in
 /// that partition is refused. Also asserts that all records for the other partitions are acknowledged.
 fn assert_only_leaderless_is_refused(keys: &[String], outcome: &SendOutcome) {
-    let is_leaderless =
-        |position: usize| partition_of(keys[position % keys.len()].as_bytes(), PARTITIONS) == LEADERLESS;
+    let is_leaderless = |position: usize| {
+        Partitioner::Murmur2.partition_of(keys[position % keys.len()].as_bytes(), PARTITIONS) == LEADERLESS
+    };
     for (position, ack) in outcome.acks.iter().enumerate() {
         assert_eq!(ack.is_none(), is_leaderless(position), "record {position}: {ack:?}");
     }
@@ -98,10 +93,10 @@ async fn record_for_a_chosen_leaderless_partition_goes_to_no_other() {
     let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), PARTITIONS)]).unwrap();
     let options = KafkaOptions::new(broker.brokers());
     let keys = ["a".to_owned()];
-    let chosen = (partition_of(b"a", PARTITIONS) + 1) % PARTITIONS;
+    let chosen = (Partitioner::Murmur2.partition_of(b"a", PARTITIONS) + 1) % PARTITIONS;
     broker.set_leader(TOPIC, chosen, false).unwrap();
     let mut records = batch(&keys);
-    records[9].headers = Exact { partition: Some(chosen), ..Exact::default() }.into();
+    records[9].partition = Some(chosen);
 
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
     let outcome = producer.send(records, Instant::now() + TIMEOUT).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use messaging::{Headers, Partitioner, Producer, Record};
+use messaging::{Headers, Partitioner, Record, producer::Producer};
 use tokio::time::Instant;
 
 #[tokio::test]
@@ -17,15 +17,8 @@ async fn partition_computed_for_a_key_is_the_one_that_librdkafka_chooses() {
         let mut keys: Vec<String> =
             (0..500).map(|n| format!("order-{n}{}", "\u{e9}".repeat(n % 5))).collect();
         keys.push(String::new());
-        let records: Vec<Record<'_>> = keys
-            .iter()
-            .map(|key| Record {
-                topic: &topic,
-                key: key.as_bytes(),
-                payload: b"x",
-                headers: Headers::default(),
-            })
-            .collect();
+        let records: Vec<Record<'_>> =
+            keys.iter().map(|key| Record::new(&topic, key.as_bytes(), b"x", Headers::default())).collect();
         let outcome = producer.send(records, Instant::now() + Duration::from_secs(20)).await;
         assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
         for (key, ack) in keys.iter().zip(&outcome.acks) {

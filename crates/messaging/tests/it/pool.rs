@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use messaging::{
-    Headers, KafkaOptions, Producer, ProducerFailure, Record, RefusedReason, SendOutcome, partition_of,
-    read_all,
+    Headers, KafkaOptions, Partitioner, Record,
+    producer::{Producer, ProducerFailure, RefusedReason, SendOutcome},
+    reader::read_all,
 };
 use rdkafka::{
     mocking::MockCluster,
@@ -40,7 +41,7 @@ impl Cluster {
         let key_of = |partition| {
             (0..u32::MAX)
                 .map(|n| n.to_string())
-                .find(|key| partition_of(key.as_bytes(), partitions) == partition)
+                .find(|key| Partitioner::Murmur2.partition_of(key.as_bytes(), partitions) == partition)
         };
         let keys = (0..partitions).filter_map(key_of).collect();
         Self { options: KafkaOptions::new(mock.bootstrap_servers()), mock, keys }
@@ -77,12 +78,7 @@ impl Cluster {
 
 /// Each key gets one record for each byte of `payloads`.
 fn batch<'a>(keys: &'a [String], payloads: &'a [u8]) -> Vec<Record<'a>> {
-    let record = |key: &'a String, payload| Record {
-        topic: TOPIC,
-        key: key.as_bytes(),
-        payload,
-        headers: Headers::default(),
-    };
+    let record = |key: &'a String, payload| Record::new(TOPIC, key.as_bytes(), payload, Headers::default());
     payloads.chunks(1).flat_map(|payload| keys.iter().map(move |key| record(key, payload))).collect()
 }
 

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use messaging::{EmbeddedBroker, Headers, KafkaOptions, Producer, ProducerFailure, Record, RefusedReason};
+use messaging::{
+    EmbeddedBroker, Headers, KafkaOptions, Record,
+    producer::{Producer, ProducerFailure, RefusedReason},
+};
 use tokio::time::Instant;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn record<'a>(topic: &'a str, key: &'a str, payload: &'a [u8]) -> Record<'a> {
-    Record { topic, key: key.as_bytes(), payload, headers: Headers::default() }
+    Record::new(topic, key.as_bytes(), payload, Headers::default())
 }
 
 async fn stored_first_bytes(topic: &str, key: &str) -> Vec<String> {

@@ -6,7 +6,9 @@ use std::{
 };
 
 use messaging::{
-    Ends, Error, Headers, Producer, Record, admin, fold, follow, partition_of, read_all, read_from,
+    Error, Headers, Partitioner, Record, admin,
+    producer::Producer,
+    reader::{Ends, fold, follow, read_all, read_from},
 };
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use testkit::{kafka, topic, until};
@@ -19,10 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn write(topic: &str, numbers: std::ops::Range<u32>) {
     let keys: Vec<String> = numbers.map(|number| number.to_string()).collect();
-    let records: Vec<Record<'_>> = keys
-        .iter()
-        .map(|key| Record { topic, key: key.as_bytes(), payload: b"{}", headers: Headers::default() })
-        .collect();
+    let records: Vec<Record<'_>> =
+        keys.iter().map(|key| Record::new(topic, key.as_bytes(), b"{}", Headers::default())).collect();
     testkit::send(&kafka(), records).await;
 }
 
@@ -78,7 +78,7 @@ async fn topic_readers_continue_after_a_broker_outage() {
     let (cluster, kafka) = mock_cluster("t");
     let write = async || {
         let mut producer = Producer::connect(&kafka, "test", TIMEOUT).await.unwrap();
-        let record = Record { topic: "t", key: b"k", payload: b"{}", headers: Headers::default() };
+        let record = Record::new("t", b"k", b"{}", Headers::default());
         let outcome = producer.send(vec![record], Instant::now() + TIMEOUT).await;
         assert_eq!(outcome.failure, None);
     };
@@ -136,7 +136,7 @@ async fn topic_readers_wait_for_an_open_transaction_to_finish() {
     let mut open = Producer::connect_transactional(&kafka(), "test", &topic, timeouts).await.unwrap();
     let send = async |producer: &mut Producer| {
         producer.begin().await.unwrap();
-        let record = Record { topic: &topic, key: b"open", payload: b"{}", headers: Headers::default() };
+        let record = Record::new(&topic, b"open", b"{}", Headers::default());
         let outcome = producer.send(vec![record], Instant::now() + TIMEOUT).await;
         assert!(outcome.acks.iter().all(Option::is_some), "{:?}", outcome.failure);
     };
@@ -148,7 +148,7 @@ async fn topic_readers_wait_for_an_open_transaction_to_finish() {
         async move { fold(&kafka, &topic, TIMEOUT, (), move |(), _| read.send_modify(|read| *read += 1)).await }
     });
     // While the transaction is open, the reader receives only the records of the other partitions.
-    let partition = |key: &str| partition_of(key.as_bytes(), 6);
+    let partition = |key: &str| Partitioner::Murmur2.partition_of(key.as_bytes(), 6);
     let others = (0..30).filter(|key: &u32| partition(&key.to_string()) != partition("open")).count();
     count.wait_for(|read| *read == others).await.unwrap();
     assert!(!reader.is_finished());
@@ -171,7 +171,7 @@ async fn topic_reader_returns_nothing_if_all_records_were_aborted() {
     let aborted = Producer::connect_transactional(&kafka(), "test", &topic, (TIMEOUT, TIMEOUT)).await;
     let mut aborted = aborted.unwrap();
     aborted.begin().await.unwrap();
-    let record = Record { topic: &topic, key: b"never", payload: b"{}", headers: Headers::default() };
+    let record = Record::new(&topic, b"never", b"{}", Headers::default());
     let outcome = aborted.send(vec![record], Instant::now() + TIMEOUT).await;
     assert!(outcome.failure.is_none());
     aborted.abort(TIMEOUT).await.unwrap();

@@ -25,8 +25,10 @@ async fn kafka_client_connects_to_a_sasl_listener_only_with_valid_credentials() 
     let found = admin::topics(&anonymous, Duration::from_secs(2)).await;
     assert!(matches!(found, Err(Error::BrokerAway(_))), "{found:?}");
     let (wrong, timeout) = (login("byron"), Duration::from_secs(5));
-    let (listed, producer) =
-        tokio::join!(admin::topics(&wrong, timeout), messaging::Producer::connect(&wrong, "test", timeout));
+    let (listed, producer) = tokio::join!(
+        admin::topics(&wrong, timeout),
+        messaging::producer::Producer::connect(&wrong, "test", timeout)
+    );
     for error in [listed.err().unwrap(), producer.err().unwrap()] {
         assert!(error.to_string().contains("SASL authentication failed"), "{error}");
     }
@@ -37,7 +39,8 @@ async fn kafka_client_connects_to_a_sasl_listener_only_with_valid_credentials() 
     let file = folder.path().join("password");
     std::fs::write(&file, "byron").unwrap();
     rotating.client.insert("sasl_password_file".to_owned(), file.to_str().unwrap().into());
-    let (group, topics) = (messaging::Group::new(&rotating, "readers").unwrap(), ["missing".to_owned()]);
+    let (group, topics) =
+        (messaging::group::Group::new(&rotating, "readers").unwrap(), ["missing".to_owned()]);
     assert!(group.ends(&topics).await.is_err());
     std::fs::write(&file, "lovelace").unwrap();
     testkit::until("the new password to be used", async || group.ends(&topics).await.ok()).await;

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use messaging::{ConsumeMode, Consumer, Group, Headers, Received, Record, internal::ManualMember};
+use messaging::{
+    Headers, Received, Record,
+    consumer::{ConsumeMode, Consumer, ManualMember},
+    group::Group,
+};
 use testkit::{Broker, Proxy, until};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::consumer::{ignore_dead_letter, options};
+use crate::consumer::{ignore_dead_letter, options, records_only};
 
 /// With librdkafka's default, the first request would time out only after this.
 const LIMIT: Duration = Duration::from_secs(55);
@@ -23,7 +27,7 @@ async fn consumer_and_group_replace_silent_connections() {
 
     let last_offset = watch::Sender::new(-1);
     let send_and_read = async |offset: i64| {
-        let record = Record { topic: &topics[0], key: b"k", payload: b"a", headers: Headers::default() };
+        let record = Record::new(&topics[0], b"k", b"a", Headers::default());
         testkit::send(&kafka, vec![record]).await;
         until("the group's offsets", async || group.committed(&topics).await.ok()).await;
         last_offset.subscribe().wait_for(|last| *last == offset).await.unwrap();
@@ -38,7 +42,8 @@ async fn consumer_and_group_replace_silent_connections() {
 
     let decode = |record: &Received| Ok::<_, String>(last_offset.send_replace(record.offset));
     let apply = |_: Vec<_>| std::future::ready(Ok(Vec::new()));
-    let (consumed, ()) = tokio::join!(consumer.run(decode, apply, ignore_dead_letter, stop.clone()), test);
+    let (consumed, ()) =
+        tokio::join!(consumer.run(decode, records_only(apply), ignore_dead_letter, stop.clone()), test);
     consumed.unwrap();
 }
 

@@ -2,17 +2,12 @@
 
 use std::time::Duration;
 
-use messaging::{
-    Error,
-    admin::{self, TopicSpec},
-    internal::validate_creation,
-};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode::InvalidReplicationFactor};
+use messaging::admin::{self, TopicSpec, validate_creation};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn creation_returns_the_brokers_code_and_validation_returns_its_reason() {
+async fn creation_and_validation_return_the_brokers_code_and_reason() {
     let kafka = testkit::kafka();
     let spec = TopicSpec {
         name: "too-many-replicas".to_owned(),
@@ -25,8 +20,11 @@ async fn creation_returns_the_brokers_code_and_validation_returns_its_reason() {
     };
 
     let reason = validate_creation(&kafka, &spec, TIMEOUT).await.unwrap_err().to_string();
-    let error = admin::create(&kafka, &[spec], TIMEOUT).await.unwrap_err();
+    let error = admin::create(&kafka, &[spec], TIMEOUT).await.unwrap_err().to_string();
 
     assert!(reason.contains("replication factor of 99"), "{reason}");
-    assert!(matches!(error, Error::Kafka { source: KafkaError::AdminOp(InvalidReplicationFactor), .. }));
+    assert!(
+        error.contains("replication factor of 99") && error.contains("InvalidReplicationFactor"),
+        "{error}"
+    );
 }

@@ -1,4 +1,4 @@
-//! What the members of one process have seen succeed and fail. It tells a bad event from an outage of its type.
+//! What the members of one process have seen succeed and fail. It distinguishes a bad event from an outage of its type.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::verbatim::Verbatim;
+use crate::Received;
 
 /// An outage still yields one dead letter in this time, because its events may all be bad.
 pub(super) const RELEASE_INTERVAL: Duration = Duration::from_mins(1);
@@ -19,7 +19,7 @@ const MAX_ENTRIES: usize = 10_000;
 pub(super) type KeyHash = u64;
 
 /// Records without a key are unrelated, so each counts as a key of its own.
-pub(super) fn key_of(record: &Verbatim) -> KeyHash {
+pub(super) fn key_of(record: &Received) -> KeyHash {
     let offset = record.key.is_empty().then_some(record.offset);
     hash((&record.topic, record.partition, &record.key, offset))
 }
@@ -65,7 +65,7 @@ impl Evidence {
         self.facts().stuck_keys.len()
     }
 
-    /// Records that a batch has waited in vain for a lock, for as long as it may.
+    /// Records that a batch has exceeded the normal `lock_timeout`.
     pub fn record_lock_timeout(&self, now: Instant) {
         self.facts().splits_until = Some(now + SPLIT_TIME);
     }
@@ -94,7 +94,7 @@ impl Evidence {
         self.facts().bad_keys.contains(&key)
     }
 
-    pub(super) fn mark_bad(&self, record: &Verbatim) {
+    pub(super) fn mark_bad(&self, record: &Received) {
         let bad_keys = &mut self.facts().bad_keys;
         if bad_keys.len() >= MAX_ENTRIES {
             bad_keys.clear();
@@ -104,7 +104,7 @@ impl Evidence {
         }
     }
 
-    pub(super) fn forget_bad_keys<'r>(&self, records: impl Iterator<Item = &'r Verbatim>) {
+    pub(super) fn forget_bad_keys<'r>(&self, records: impl Iterator<Item = &'r Received>) {
         let bad_keys = &mut self.facts().bad_keys;
         if bad_keys.is_empty() {
             return;

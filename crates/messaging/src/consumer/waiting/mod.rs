@@ -20,7 +20,7 @@ use super::{
     retry::{MAX_RETRY_DELAY, MIN_RETRY_DELAY},
     tracking::offsets_past,
 };
-use crate::{Offsets, TopicPartition, verbatim::Verbatim};
+use crate::{Offsets, Received, TopicPartition};
 pub use evidence::Evidence;
 use evidence::{KeyHash, key_of};
 
@@ -72,7 +72,7 @@ impl Lane {
 }
 
 struct Entry {
-    record: Verbatim,
+    record: Received,
     read_at: Instant,
 }
 
@@ -108,7 +108,7 @@ impl Waiting {
     }
 
     /// Queues `record` and returns true if it must not be applied yet, because an earlier record of its key waits.
-    pub(super) fn hold_back(&mut self, record: &Verbatim, now: Instant) -> bool {
+    pub(super) fn hold_back(&mut self, record: &Received, now: Instant) -> bool {
         if self.lanes.is_empty() {
             return false;
         }
@@ -130,7 +130,7 @@ impl Waiting {
     /// Judges a record that has failed alone. A dead letter must then be reported to [`Self::record_dead_letter`].
     pub(super) fn record_failure(
         &mut self,
-        record: &Verbatim,
+        record: &Received,
         event_type: String,
         culprit: Culprit,
         now: Instant,
@@ -147,7 +147,7 @@ impl Waiting {
             failure.culprit = culprit;
             failure.since = now;
         }
-        // With a brief lock timeout, any event can fail once beside another member's batch.
+        // With a brief lock timeout, any event can fail once while another member's batch runs.
         self.evidence.set_locked(key, culprit == Culprit::Lock && failure.attempts > 0);
 
         let delay = MIN_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(failure.attempts));
@@ -170,12 +170,12 @@ impl Waiting {
     }
 
     /// Call this for every record of a committed transaction, whether it has waited or not.
-    pub(super) fn record_commit<'r>(&mut self, records: impl Iterator<Item = &'r Verbatim> + Clone) {
+    pub(super) fn record_commit<'r>(&mut self, records: impl Iterator<Item = &'r Received> + Clone) {
         self.evidence.forget_bad_keys(records.clone());
         records.for_each(|record| self.remove(record));
     }
 
-    pub(super) fn record_dead_letter(&mut self, record: &Verbatim) {
+    pub(super) fn record_dead_letter(&mut self, record: &Received) {
         self.evidence.mark_bad(record);
         self.remove(record);
     }
@@ -186,7 +186,7 @@ impl Waiting {
     }
 
     /// Returns copies of up to `limit` records of one key, if they are due and retries have time left.
-    pub(super) fn begin_retry(&mut self, limit: usize, now: Instant) -> Option<Vec<Verbatim>> {
+    pub(super) fn begin_retry(&mut self, limit: usize, now: Instant) -> Option<Vec<Received>> {
         if self.next_retry_share.is_some_and(|next| now < next) {
             return None;
         }
@@ -225,7 +225,7 @@ impl Waiting {
     }
 
     /// The partition's held offset, once the records `applied` no longer wait.
-    pub(super) fn held_offset(&self, topic: &str, partition: i32, applied: &[&Verbatim]) -> Option<i64> {
+    pub(super) fn held_offset(&self, topic: &str, partition: i32, applied: &[&Received]) -> Option<i64> {
         let place = |offset| Place { topic: topic.to_owned(), partition, offset };
         let is_applied = |offset: i64| {
             applied.iter().any(|one| one.offset == offset && one.partition == partition && one.topic == topic)
@@ -241,7 +241,7 @@ impl Waiting {
     }
 
     /// The offsets after `records`, and after everything that was read while they waited.
-    pub(super) fn offsets_past<'r>(&self, records: impl IntoIterator<Item = &'r Verbatim>) -> Offsets {
+    pub(super) fn offsets_past<'r>(&self, records: impl IntoIterator<Item = &'r Received>) -> Offsets {
         let past = offsets_past(records);
         let past_read = past.iter().map(|(topic, partition, offset)| {
             (topic, partition, offset.max(self.read_offset(topic, partition).unwrap_or_default()))
@@ -250,7 +250,7 @@ impl Waiting {
     }
 
     /// Returns the offsets to commit. Each of `records` must be settled or waiting.
-    pub(super) fn finish_batch(&mut self, records: &[Verbatim]) -> Offsets {
+    pub(super) fn finish_batch(&mut self, records: &[Received]) -> Offsets {
         let past = self.offsets_past(records);
         let next_offsets = past.iter().map(|(topic, partition, read)| {
             let name = TopicPartition { topic: topic.to_owned(), partition };
@@ -269,7 +269,7 @@ impl Waiting {
         failures.all(|other| other.culprit != Culprit::Event || since <= other.since)
     }
 
-    fn insert(&mut self, record: &Verbatim, now: Instant) {
+    fn insert(&mut self, record: &Received, now: Instant) {
         if !self.places.insert(record.place()) {
             return;
         }
@@ -285,7 +285,7 @@ impl Waiting {
         lane.entries.push_back(Entry { record: record.clone(), read_at: now });
     }
 
-    fn remove(&mut self, record: &Verbatim) {
+    fn remove(&mut self, record: &Received) {
         if self.places.is_empty() || !self.places.remove(&record.place()) {
             return;
         }

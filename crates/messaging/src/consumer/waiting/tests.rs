@@ -6,14 +6,14 @@ use events::header;
 use fastrand::Rng;
 
 use super::{evidence::RELEASE_INTERVAL, *};
-use crate::{Received, verbatim::Omissions};
+use crate::Header;
 
 const SECOND: Duration = Duration::from_secs(1);
 const BATCH: usize = 20;
 const TOPIC: &str = "orders";
 
 struct Event {
-    record: Verbatim,
+    record: Received,
     event_type: &'static str,
     /// The handler fails until this time since the start.
     fails_until: Duration,
@@ -71,15 +71,8 @@ impl Member {
 
     fn send(&mut self, key: impl ToString, event_type: &'static str, fails_until: Duration) -> i64 {
         let offset = self.log.len() as i64;
-        let received = Received {
-            topic: TOPIC.to_owned(),
-            partition: 0,
-            offset,
-            key: key.to_string().into_bytes(),
-            payload: Vec::new(),
-            headers: Vec::new(),
-        };
-        let record = Verbatim { received, omissions: Omissions::default() };
+        let key = key.to_string().into_bytes();
+        let record = Received { topic: TOPIC.to_owned(), offset, key, ..Received::default() };
 
         self.unsettled_by_key.entry(key_of(&record)).or_default().insert(offset);
         self.unsettled.insert(offset);
@@ -92,8 +85,8 @@ impl Member {
         let Event { record, event_type, .. } = &self.log[original as usize];
         let offset = self.log.len() as i64;
         let mut copy = record.clone();
-        copy.received.offset = offset;
-        copy.received.headers.push((header::REDRIVEN_FROM.to_owned(), record.place().to_string().into()));
+        copy.offset = offset;
+        copy.headers.push(Header::new(header::REDRIVEN_FROM, Some(record.place().to_string().as_bytes())));
 
         self.unsettled.insert(offset);
         self.log.push(Event { record: copy, event_type, fails_until });
@@ -120,7 +113,7 @@ impl Member {
         }
     }
 
-    fn apply(&mut self, records: &[Verbatim]) {
+    fn apply(&mut self, records: &[Received]) {
         for record in records {
             if !self.waiting.hold_back(record, self.now) {
                 self.attempt(record);
@@ -132,7 +125,7 @@ impl Member {
         assert!(self.waiting.places.len() < MAX_RECORDS + BATCH);
     }
 
-    fn attempt(&mut self, record: &Verbatim) {
+    fn attempt(&mut self, record: &Received) {
         let Event { event_type, fails_until, .. } = self.log[record.offset as usize];
         let is_duplicate = self.applied.contains(&record.offset);
         let fails = !is_duplicate && self.elapsed() < fails_until;
@@ -155,7 +148,7 @@ impl Member {
         }
     }
 
-    fn settle(&mut self, record: &Verbatim) {
+    fn settle(&mut self, record: &Received) {
         self.unsettled.remove(&record.offset);
         let of_key = self.unsettled_by_key.entry(key_of(record)).or_default();
         if of_key.remove(&record.offset) {
@@ -388,7 +381,7 @@ fn reading_pauses_at_the_limits_and_resumes_after_the_fix() {
     member.assert_finished();
 
     let large = member.send("a", "created", Duration::MAX);
-    member.log[large as usize].record.received.payload = vec![0; MAX_BYTES];
+    member.log[large as usize].record.payload = vec![0; MAX_BYTES];
     member.run_for(SECOND);
     assert!(member.waiting.is_full());
 }
