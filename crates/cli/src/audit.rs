@@ -6,7 +6,7 @@ use comfy_table::ContentArrangement;
 use operations::audit::{self, Entry};
 use telemetry::output::{line, note, printable, table};
 
-use crate::outbox::OutboxSelector;
+use crate::outbox::selector::OutboxSelector;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

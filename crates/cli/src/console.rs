@@ -11,7 +11,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::outbox::PipelineSelector;
+use crate::outbox::selector::PipelineSelector;
 
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);

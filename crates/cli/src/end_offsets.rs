@@ -6,7 +6,7 @@ use anyhow::Context;
 use serde_json::json;
 use telemetry::output::{align_numbers, line, table};
 
-use crate::target::Target;
+use crate::selection::Target;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -11,11 +11,10 @@ mod inbox;
 mod offer;
 mod outbox;
 mod publisher;
-mod selector;
+mod selection;
 mod selftest;
 mod shop;
 mod status;
-mod target;
 mod topics;
 
 use std::process::ExitCode;

@@ -19,8 +19,7 @@ use telemetry::output::{line, note};
 
 use crate::{
     offer::offer,
-    selector::{OUTBOX_URL, Selector, announce_change, refuse_fallback, require_among},
-    target::Target,
+    selection::{OUTBOX_URL, Selector, Target, announce_change, refuse_fallback, require_among},
 };
 
 const URL_HELP: &str = "Options:

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use brew_console::internal::{Finding, Report, check_once};
 use telemetry::output::{line, note, printable, verdict};
 
-use crate::{console::monitored_databases, outbox::PipelineSelector};
+use crate::{console::monitored_databases, outbox::selector::PipelineSelector};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -10,7 +10,7 @@ use operations::topics::TopicNames;
 use telemetry::output::{line, note};
 use tokio::time::Instant;
 
-use crate::{selector::refuse_fallback, target::Target};
+use crate::selection::{Target, refuse_fallback};
 
 /// The pause between attempts while no broker is reachable.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -3,21 +3,20 @@
 
 mod saga;
 mod stack;
+mod step_log;
 
 use std::{process::ExitCode, time::Instant};
 
 use anyhow::{Context, bail};
-use comfy_table::ContentArrangement;
 use local_dev::{
     local::{self, State},
     profile::Profile,
 };
 use operations::{shop::verify, verify};
-use telemetry::output::{line, note, table, verdict};
+use telemetry::output::line;
 
 use crate::steps;
-
-const MAX_COLUMNS: u16 = 100;
+use step_log::{StepLog, conclude, show};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -34,33 +33,6 @@ pub struct Args {
     order_service: Option<String>,
     #[command(flatten)]
     login: operations::shop::login::Login,
-}
-
-struct Step {
-    action: String,
-    result: String,
-    proves: &'static str,
-    passed: bool,
-}
-
-/// The steps that have run so far.
-#[derive(Default)]
-struct StepLog(Vec<Step>);
-
-impl StepLog {
-    /// Records and prints a step. The step passes if `actual` equals `expected`.
-    fn check<T: PartialEq + std::fmt::Display>(
-        &mut self,
-        action: impl Into<String>,
-        actual: T,
-        expected: &T,
-        proves: &'static str,
-    ) {
-        let (action, passed) = (action.into(), actual == *expected);
-        let result = if passed { actual.to_string() } else { format!("{actual}, expected {expected}") };
-        note(format_args!("  {action}: {result}"));
-        self.0.push(Step { action, result, proves, passed });
-    }
 }
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -81,16 +53,6 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         "the crash left duplicates, each event took effect once, and every order finished",
         began,
     ))
-}
-
-/// Prints the demo's verdict and returns its exit code. The verdict is PASS if every step passed, and FAIL otherwise.
-/// `meaning` is printed after PASS, and says what the demo has proved.
-fn conclude(log: &StepLog, meaning: &str, began: Instant) -> ExitCode {
-    let passed = log.0.iter().all(|step| step.passed);
-    let text =
-        if passed { format!("PASS: {meaning}") } else { "FAIL: see the steps marked with ✗".to_owned() };
-    line(format_args!("{}  ({:.1} s)", verdict(&text, passed), began.elapsed().as_secs_f32()));
-    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 async fn run_steps(
@@ -168,17 +130,4 @@ async fn crash_publisher(state: &State, args: &Args, log: &mut StepLog) -> anyho
     );
     log.check("count applied events", steps::dup_count(state).await?, &count, "exactly one effect per order");
     Ok(())
-}
-
-fn show(log: &StepLog, setting: &[String]) {
-    let mut table = table();
-    table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_width(table.width().unwrap_or(MAX_COLUMNS).min(MAX_COLUMNS));
-    table.set_header(["", "step", "result", "what it proves"]);
-    for step in &log.0 {
-        table.add_row([if step.passed { "✓" } else { "✗" }, &step.action, &step.result, step.proves]);
-    }
-    line("");
-    setting.iter().for_each(line);
-    line(table);
 }

@@ -11,8 +11,8 @@ use operations::{
 };
 use telemetry::output::{line, note, printable};
 
-use super::QueueSelector;
-use crate::{attribution::Attribution, force::Force, selector::announce_change};
+use super::selector::QueueSelector;
+use crate::{attribution::Attribution, force::Force, selection::announce_change};
 
 #[derive(Args)]
 pub(crate) struct Decision {

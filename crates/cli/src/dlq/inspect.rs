@@ -16,8 +16,8 @@ use serde_json::json;
 use telemetry::output::{field, line, note, printable, table};
 use tokio::time::timeout;
 
-use super::QueueSelector;
-use crate::{offer::offer, target::Target};
+use super::selector::QueueSelector;
+use crate::{offer::offer, selection::Target};
 
 const COLUMNS: [&str; 9] = [
     "dead letter topic",

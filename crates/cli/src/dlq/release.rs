@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use telemetry::output::{line, note};
 
-use super::QueueSelector;
-use crate::{attribution::Attribution, selector::announce_change};
+use super::selector::QueueSelector;
+use crate::{attribution::Attribution, selection::announce_change};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use operations::{actions::Action, internal::Control};
 
-use crate::{selftest::consumer, target::Target};
+use crate::{selection::Target, selftest::consumer};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {

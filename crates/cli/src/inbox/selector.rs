@@ -9,7 +9,7 @@ use operations::{
     internal::{ConsumerStatus, active_consumers, consumer_statuses, open_migrated, watches_in},
 };
 
-use crate::selector::{Selector, announce_change};
+use crate::selection::{Selector, announce_change};
 
 type Statuses = BTreeMap<String, ConsumerStatus>;
 

@@ -23,7 +23,7 @@ use telemetry::output::{line, printable};
 
 use crate::{
     offer::offer,
-    selector::{Selector, announce_change},
+    selection::{Selector, announce_change},
 };
 
 const DEFAULT_AGE: Duration = Duration::from_hours(14 * 24);

@@ -15,7 +15,7 @@ use telemetry::output::{line, note, printable};
 
 use crate::{
     attribution::Attribution,
-    selector::{Selector, announce_change},
+    selection::{Selector, announce_change},
 };
 
 const DEFAULT_DELAY: &str = "1m";

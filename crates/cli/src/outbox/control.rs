@@ -7,8 +7,8 @@ use clap::{Args, ValueEnum};
 use outbox::internal::connector::{self, Acceptance, Skip};
 use telemetry::output::{line, note, printable};
 
-use super::OutboxSelector;
-use crate::{attribution::Attribution, selector::announce_change};
+use super::selector::OutboxSelector;
+use crate::{attribution::Attribution, selection::announce_change};
 
 /// A suspended command keeps a lock that publishers need for at most this long.
 const MAX_SILENCE: Duration = Duration::from_secs(30);

@@ -6,7 +6,7 @@ use anyhow::bail;
 use serde_json::json;
 use telemetry::output::{field, line};
 
-use super::OutboxSelector;
+use super::selector::OutboxSelector;
 
 pub(super) async fn run(selector: &OutboxSelector, outbox_id: i64, json: bool) -> anyhow::Result<ExitCode> {
     let Some(found) = ::outbox::explain(&mut selector.open().await?, outbox_id).await? else {

@@ -12,7 +12,7 @@ use operations::{
 use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep};
 
-use super::PipelineSelector;
+use super::selector::PipelineSelector;
 
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use operations::{
 use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep};
 
-use super::OutboxSelector;
+use super::selector::OutboxSelector;
 
 /// How many of the existing events `tail` prints first.
 const TAIL_START: usize = 10;

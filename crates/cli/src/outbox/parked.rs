@@ -12,7 +12,7 @@ use serde_json::json;
 use telemetry::output::{line, note, printable, table};
 use tokio_postgres::Client;
 
-use super::OutboxSelector;
+use super::selector::OutboxSelector;
 use crate::{attribution::Attribution, force::Force, offer::offer};
 
 /// The maximum number of rows that `brewctl outbox parked` lists. `--all` also reads the ids in pages of this size.

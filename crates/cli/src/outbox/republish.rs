@@ -7,7 +7,7 @@ use operations::timestamp;
 use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 use telemetry::output::line;
 
-use super::OutboxSelector;
+use super::selector::OutboxSelector;
 use crate::{attribution::Attribution, force::Force};
 
 #[derive(clap::Args)]

@@ -16,7 +16,7 @@ use outbox::{
 use serde_json::json;
 use telemetry::output::{align_numbers, line, note, printable, table};
 
-use super::{OutboxSelector, hindrance::Hindrance};
+use super::{hindrance::Hindrance, selector::OutboxSelector};
 
 /// Above this many pending rows, the reported number is an estimate unless `--count` is given.
 const MAX_EXACT_PENDING: i64 = 10_000;

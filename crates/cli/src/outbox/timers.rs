@@ -7,7 +7,7 @@ use outbox::internal::timers::{self, Timer};
 use serde_json::{Value, json};
 use telemetry::output::{line, note, printable, table};
 
-use super::OutboxSelector;
+use super::selector::OutboxSelector;
 use crate::attribution::Attribution;
 
 #[derive(clap::Args)]

@@ -12,7 +12,7 @@ use operations::{
 };
 use telemetry::output::{line, note, printable};
 
-use super::OutboxSelector;
+use super::selector::OutboxSelector;
 
 /// The text output lists at most this many missing rows, and at most this many out-of-order rows.
 const LISTED: usize = 20;

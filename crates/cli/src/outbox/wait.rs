@@ -9,7 +9,7 @@ use outbox::shared::{Schemas, matching_schemas, outbox_outside_search_path};
 use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{OutboxSelector, PipelineSelector};
+use super::selector::{OutboxSelector, PipelineSelector};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A check may outlast --timeout by this much, so that the last one can still report a cause.

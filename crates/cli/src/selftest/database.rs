@@ -3,7 +3,7 @@
 use anyhow::Context;
 use tokio_postgres::{Client, Error, error::SqlState};
 
-use super::Check;
+use super::check::Check;
 
 /// Inserts a minimal valid row. The row is never committed, so no relay publishes it.
 const INSERT: &str =

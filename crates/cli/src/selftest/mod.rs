@@ -2,14 +2,16 @@
 //!
 //! The checks insert and delete rows, so they are meant for a development database. [`consumer`] checks a consumer.
 
+mod check;
 pub mod consumer;
 mod database;
 mod writer;
 
 use std::process::ExitCode;
 
-use serde_json::json;
-use telemetry::output::{line, note, table, verdict};
+use telemetry::output::note;
+
+use check::{Check, show};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -28,41 +30,6 @@ pub struct Args {
     writer: Vec<String>,
 }
 
-/// The result of one check.
-struct Check {
-    name: &'static str,
-    /// `Ok` describes what the check found. `Err` describes the problem and how to fix it.
-    result: Result<String, String>,
-}
-
-impl Check {
-    fn new(name: &'static str, result: Result<String, String>) -> Self {
-        Self { name, result }
-    }
-
-    fn passed(&self) -> bool {
-        self.result.is_ok()
-    }
-
-    fn text(&self) -> &str {
-        self.result.as_ref().unwrap_or_else(|problem| problem)
-    }
-
-    /// Returns the check's title for the printed table. The JSON output uses `name` instead, which must not change
-    /// because scripts depend on it.
-    fn title(&self) -> &'static str {
-        match self.name {
-            "three columns are enough" => "a three-column INSERT works",
-            "the outbox has a name" => "the outbox has a source name",
-            "ids are drawn one by one" => "the id sequence is not cached",
-            "what could not be sent is refused" => "invalid rows are rejected",
-            "its event can be read" => "the writer's event is well formed",
-            "its ids commit in their order" => "the writer commits an aggregate's events in id order",
-            _ => self.name,
-        }
-    }
-}
-
 /// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
 pub async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut checks = database::check(&args.url).await?;
@@ -77,24 +44,4 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
     show(&checks, args.json)?;
     Ok(if checks.iter().all(Check::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn show(checks: &[Check], as_json: bool) -> anyhow::Result<()> {
-    if as_json {
-        let to_json =
-            |check: &Check| json!({ "check": check.name, "holds": check.passed(), "found": check.text() });
-        line(serde_json::to_string_pretty(&checks.iter().map(to_json).collect::<Vec<_>>())?);
-        return Ok(());
-    }
-    let mut table = table();
-    table.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
-    table.set_header(["", "check", "result"]);
-    for check in checks {
-        table.add_row([if check.passed() { "✓" } else { "✗" }, check.title(), check.text()]);
-    }
-    line(table);
-    let failed = checks.iter().filter(|check| !check.passed()).count();
-    let summary = if failed == 0 { "all checks passed".to_owned() } else { format!("{failed} failed") };
-    line(verdict(&format!("selftest: {summary}"), failed == 0));
-    Ok(())
 }

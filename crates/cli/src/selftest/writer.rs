@@ -13,7 +13,7 @@ use tokio::{process::Command, task::JoinHandle, time::Instant};
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use super::{Check, database::open};
+use super::{check::Check, database::open};
 
 /// How long the check waits for the writer program to exit, or to become blocked on a lock.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,7 +12,7 @@ use operations::{
 };
 use telemetry::output::{line, note};
 
-use crate::{attribution::Attribution, offer::offer, target::Target};
+use crate::{attribution::Attribution, offer::offer, selection::Target};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if a database still lacks something that another one has.")]

@@ -21,10 +21,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{POLL_INTERVAL, workspace::Workspace};
+use super::workspace::Workspace;
 use crate::local::Process;
 
 const APPLICATION: &str = "the application";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Children {

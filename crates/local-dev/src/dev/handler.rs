@@ -5,7 +5,7 @@ use std::fmt;
 use anyhow::{Context, anyhow, ensure};
 use reqwest::Url;
 
-use super::APPLICATION;
+use super::addresses::APPLICATION;
 use crate::arguments::topic_name;
 
 /// What one receiver reads, and where it posts.

@@ -1,5 +1,6 @@
 //! `brewctl dev`, which runs Brew around the user's own application (docs/outbox/develop.md).
 
+mod addresses;
 mod children;
 mod handler;
 mod programs;
@@ -28,16 +29,15 @@ use crate::{
     local::{self, port_or_free},
     profile::kafka_options,
 };
+use addresses::{APPLICATION, Addresses};
 use children::Children;
 use handler::{Handler, Reader};
 use programs::Programs;
-use servers::{Addresses, Given};
+use servers::Given;
 use workspace::{CONSOLE_URL, Workspace};
 
 pub use workspace::Running;
 
-/// The name of the local database, of a new outbox, and of the default consumer.
-const APPLICATION: &str = "app";
 /// A shell's exit code after Ctrl-C. An interrupted test run must not pass.
 const INTERRUPTED: u8 = 130;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -243,9 +243,4 @@ async fn await_registration(url: &str, handlers: &[Handler]) -> anyhow::Result<(
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-fn ensure_not_stopped(stop: &CancellationToken) -> anyhow::Result<()> {
-    ensure!(!stop.is_cancelled(), "interrupted");
-    Ok(())
 }

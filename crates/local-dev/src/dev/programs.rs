@@ -7,7 +7,11 @@ use database::internal::{DEV_URL, plain_url};
 use telemetry::output::note;
 use tokio::process::Command;
 
-use super::{APPLICATION, handler::Handler, servers::Addresses, workspace::TOKEN};
+use super::{
+    addresses::{APPLICATION, Addresses},
+    handler::Handler,
+    workspace::TOKEN,
+};
 use crate::{
     service_command::{ONLY_ERRORS, service_command},
     spring::spring_variables,

@@ -7,7 +7,10 @@ use database::ConnectionString;
 use telemetry::output::note;
 use tokio_util::sync::CancellationToken;
 
-use super::{APPLICATION, ensure_not_stopped, workspace::Workspace};
+use super::{
+    addresses::{APPLICATION, Address, Addresses},
+    workspace::Workspace,
+};
 use crate::local::{self, own};
 
 /// The servers that the user's variables name.
@@ -16,33 +19,6 @@ pub(super) struct Given {
     brokers: Option<String>,
     /// The hosts of those servers that are on other machines.
     remote_hosts: Vec<String>,
-}
-
-pub(super) struct Addresses {
-    pub(super) database: Address,
-    pub(super) brokers: Address,
-}
-
-pub(super) struct Address {
-    pub(super) value: String,
-    is_own: bool,
-}
-
-impl Address {
-    pub(super) fn if_own(&self) -> Option<&str> {
-        self.is_own.then_some(&self.value)
-    }
-
-    fn own(server: &str, value: String, description: &str) -> Self {
-        let without_login = value.rsplit('@').next().unwrap_or_default();
-        note(format_args!("{server:<9} {without_login:<20} {description}"));
-        Self { value, is_own: true }
-    }
-
-    fn given(server: &str, variable: &str, value: &str) -> Self {
-        note(format_args!("{server:<9} given by {variable}"));
-        Self { value: value.to_owned(), is_own: false }
-    }
 }
 
 impl Given {
@@ -133,6 +109,11 @@ pub(super) async fn start(
         note("warning: the pending events of DATABASE_URL go to this local Kafka, and to no other");
     }
     Ok(Addresses { database, brokers })
+}
+
+fn ensure_not_stopped(stop: &CancellationToken) -> anyhow::Result<()> {
+    ensure!(!stop.is_cancelled(), "interrupted");
+    Ok(())
 }
 
 /// Returns the database's URL with the scheme `postgresql`, because SQLAlchemy refuses `postgres`.

@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use database::internal::{DEV_URL, plain_url};
 use uuid::Uuid;
 
-use super::servers::Addresses;
+use super::addresses::Addresses;
 use crate::{
     local::own,
     profile::{Profile, state_root},

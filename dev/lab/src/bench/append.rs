@@ -4,10 +4,10 @@
 use serde::Serialize;
 
 use super::{
-    Args,
+    args::Args,
     environment::{Environment, Part},
+    meter::median,
     peers::PLAIN_OUTBOX,
-    report::median,
     services::create_outbox,
 };
 use crate::load::pgbench;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use telemetry::output::note;
 
 use super::{
-    Args,
+    args::Args,
     correctness::Checked,
     drain::{Sample, Until, check_topic, vacuum_and_checkpoint, watch_drain},
     environment::{Environment, Part, TIMEOUT},

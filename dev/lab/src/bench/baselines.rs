@@ -10,7 +10,7 @@ use messaging::{Producer, Record};
 use tokio_postgres::{Client, Statement};
 
 use super::{
-    Args,
+    args::Args,
     drain::vacuum_and_checkpoint,
     environment::{Environment, Part, TIMEOUT},
     meter::{Measurement, Meter, wait_for_quiet},

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use tokio_postgres::Client;
 
 use super::{
-    Args, debezium,
+    args::Args,
+    debezium,
     environment::{Environment, Part, TIMEOUT},
     services::{migrate, start_publisher},
 };

@@ -17,7 +17,7 @@ use tokio::{process::Command, time::sleep};
 use tokio_postgres::Client;
 
 use super::{
-    Args,
+    args::Args,
     correctness::Checked,
     drain::{POLL_INTERVAL, STALL_TIMEOUT, Until, check_topic, vacuum_and_checkpoint, watch_drain},
     environment::{Environment, Part, TIMEOUT},

@@ -11,7 +11,7 @@ use telemetry::output::note;
 use tokio_postgres::Client;
 
 use super::{
-    Args,
+    args::Args,
     baselines::{OwnedRecord, send},
     correctness::{Check, Checked},
     drain::{POLL_INTERVAL, STALL_TIMEOUT, vacuum_and_checkpoint},

@@ -13,7 +13,7 @@ use telemetry::output::note;
 use tokio_postgres::Client;
 
 use super::{
-    Args,
+    args::Args,
     correctness::{Check, TopicChecker},
     environment::{Environment, Part, READ_TIMEOUT, TIMEOUT},
     latency::{self, Latency},
@@ -23,6 +23,8 @@ use super::{
 };
 use crate::{resources::peak_resident_mb, service_process::ServiceProcess};
 
+/// The number of events that a publisher sends as a warm-up before it is measured.
+pub(super) const WARMUP: u64 = 50_000;
 const ROWS_PER_TRANSACTION: usize = 10;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -13,10 +13,9 @@ use tokio_postgres::Client;
 use uuid::Uuid;
 
 use super::{
-    Args,
+    args::Args,
     environment::{Environment, Part},
-    meter::wal_position,
-    report::median,
+    meter::{median, wal_position},
 };
 
 /// The default batch size of the library's consumer.

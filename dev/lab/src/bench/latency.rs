@@ -23,7 +23,7 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Args,
+    args::Args,
     correctness::Checked,
     drain::{check_topic, warm_up},
     environment::{Environment, Part, TIMEOUT},

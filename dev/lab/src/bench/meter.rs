@@ -157,3 +157,8 @@ pub(crate) async fn wait_for_quiet(env: &Environment, limit: Duration) -> anyhow
     }
     Ok(())
 }
+
+pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied()
+}

@@ -8,10 +8,10 @@ use telemetry::output::note;
 use tokio::process::Command;
 
 use super::{
-    Args, WARMUP,
+    args::Args,
     correctness::Checked,
     debezium,
-    drain::{Drain, Drained},
+    drain::{Drain, Drained, WARMUP},
     environment::{Environment, Part},
     latency::Latency,
 };

@@ -22,7 +22,7 @@ use telemetry::output::note;
 use tokio::sync::watch;
 
 use super::{
-    Args,
+    args::Args,
     drain::vacuum_and_checkpoint,
     environment::{Environment, Part},
     latency::Quantiles,

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    Args,
+    args::Args,
     correctness::Checked,
     drain::{Until, check_topic, vacuum_and_checkpoint, wait_until_marked, watch_drain},
     environment::{Environment, Part, TIMEOUT},

@@ -18,7 +18,7 @@ use super::{
     environment::Setup,
     inbox::{Growth, IdCost, InboxRates},
     latency::{Latency, Quantiles},
-    meter::Measurement,
+    meter::{Measurement, median},
     peers::Contender,
     place_order::{Cost, Variant},
     replicas::ScaleOut,
@@ -442,11 +442,6 @@ impl Summary {
             disturbed,
         }
     }
-}
-
-pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied()
 }
 
 fn latencies(figures: &Results) -> Table {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use telemetry::output::note;
 
 use super::{
-    Args,
+    args::Args,
     correctness::{Check, Checked},
     environment::Environment,
 };

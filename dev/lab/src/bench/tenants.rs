@@ -17,7 +17,7 @@ use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Args,
+    args::Args,
     correctness::{Check, Checked, TopicChecker},
     drain::{POLL_INTERVAL, STALL_TIMEOUT, vacuum_and_checkpoint},
     environment::{Environment, Part, TIMEOUT},

@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 use super::{
-    Args, WARMUP,
+    args::Args,
     collector::Collector,
     correctness::Checked,
-    drain::{Drain, Drained},
+    drain::{Drain, Drained, WARMUP},
     environment::{Environment, Part},
 };
 

@@ -10,7 +10,7 @@ use operations::{
 };
 use telemetry::output::note;
 
-use super::StepLog;
+use super::step_log::StepLog;
 use crate::{
     shop::{self, WatchedOrder},
     steps,

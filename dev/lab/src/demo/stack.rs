@@ -9,7 +9,10 @@ use local_dev::{local::State, profile::Profile};
 use operations::{client::Server, shop::verify};
 use telemetry::output::{line, note};
 
-use super::{StepLog, conclude, saga, show};
+use super::{
+    saga,
+    step_log::{StepLog, conclude, show},
+};
 use crate::{shop::WatchedOrder, trace};
 
 /// The maximum wait for an order's spans. Services export spans every 5 s.

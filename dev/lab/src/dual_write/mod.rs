@@ -6,7 +6,6 @@ mod writer;
 use std::{os::unix::process::ExitStatusExt, process::ExitCode};
 
 use anyhow::{Context, bail};
-use clap::ValueEnum;
 use local_dev::{
     local::{self, State},
     profile::Profile,
@@ -16,23 +15,7 @@ use operations::{shop::ORDERS, verify::audit};
 use telemetry::output::{line, note, table, verdict};
 
 use crate::steps;
-
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum WriteOrder {
-    /// Send the event to Kafka, then store the order in Postgres.
-    KafkaFirst,
-    /// Store the order in Postgres, then send the event to Kafka.
-    DbFirst,
-}
-
-impl WriteOrder {
-    fn name(self) -> &'static str {
-        match self {
-            Self::KafkaFirst => "kafka-first",
-            Self::DbFirst => "db-first",
-        }
-    }
-}
+use writer::WriteOrder;
 
 #[derive(clap::Args)]
 pub struct Args {

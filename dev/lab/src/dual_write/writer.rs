@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use clap::ValueEnum;
 use events::{Event, OrderId, header, topic};
 use local_dev::profile::kafka_options;
 use messaging::{Headers, Producer, Record};
@@ -11,8 +12,24 @@ use tokio::time::Instant;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use super::WriteOrder;
 use crate::sample_orders::order_created;
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum WriteOrder {
+    /// Send the event to Kafka, then store the order in Postgres.
+    KafkaFirst,
+    /// Store the order in Postgres, then send the event to Kafka.
+    DbFirst,
+}
+
+impl WriteOrder {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::KafkaFirst => "kafka-first",
+            Self::DbFirst => "db-first",
+        }
+    }
+}
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    STEP_TIMEOUT,
+    program::STEP_TIMEOUT,
     records::{Event, KEY},
 };
 

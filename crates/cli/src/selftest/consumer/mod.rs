@@ -24,14 +24,11 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
-use super::{Check, show};
+use super::check::{Check, show};
 use handler::Handler;
-use program::Program;
+use program::{Program, STEP_TIMEOUT};
 use records::{Event, Topic};
 
-/// How long each step may take. After the program is killed, its Kafka consumer group rebalances only after the session
-/// timeout, which is 45 seconds by default.
-const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the test leaves the program blocked on the table lock before killing it. This exceeds Kafka's auto-commit
 /// interval of five seconds. A consumer that wrongly uses auto-commit therefore commits the offset of an event that it
 /// has not applied, and fails the test.

@@ -1,6 +1,9 @@
 //! Starts and kills the consumer under test.
 
-use std::process::{ExitStatus, Stdio};
+use std::{
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
 
 use anyhow::Context;
 use nix::{
@@ -8,6 +11,10 @@ use nix::{
     unistd::Pid,
 };
 use tokio::process::{Child, Command};
+
+/// How long each step may take. After the program is killed, its Kafka consumer group rebalances only after the session
+/// timeout, which is 45 seconds by default.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The consumer under test. It runs in its own process group, so that SIGKILL also reaches the child of a wrapper such
 /// as `npx`. Dropping the `Program` kills the whole group.

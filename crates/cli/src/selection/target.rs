@@ -1,7 +1,7 @@
 //! Decides which databases and Kafka brokers an operator command connects to. The addresses come from environment
 //! variables, a settings file, the locally running shop or `brewctl dev`.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
 use config::{Config, Environment, File, FileFormat};
@@ -15,14 +15,16 @@ use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
     internal::Advisor,
-    shop::{DATABASES, SERVICES, Servers},
+    shop::{DATABASES, SERVICES},
 };
 use outbox::shared::outbox_outside_search_path;
-use secrecy::SecretString;
-use serde::Deserialize;
-use tokio_postgres::types::Type;
 
-use crate::selector::{refuse_fallback, require_among};
+use super::{
+    rule::refuse_fallback,
+    settings::{Kafka, Settings},
+    shop::{Contents, contents, has_shop, refuse_foreign_database, shop_databases},
+    urls::{is_same_server, require_among},
+};
 
 #[derive(clap::Args)]
 pub(crate) struct Target {
@@ -31,52 +33,6 @@ pub(crate) struct Target {
     /// Take the databases and the Kafka settings from this publisher's or receiver's file, and from BREW__ variables.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-}
-
-/// The part of a publisher's or a receiver's settings that the commands need.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Settings {
-    kafka: Kafka,
-    sources: BTreeMap<String, Source>,
-    /// A receiver's database.
-    database: Source,
-}
-
-impl Settings {
-    fn source_databases(&self) -> anyhow::Result<Vec<Database>> {
-        let mut all = Vec::new();
-        for (name, Source { url, direct_url }) in self.sources.iter().filter(|(name, _)| *name != "_") {
-            let url = match (ConnectionString::schema_pattern(url), direct_url.is_empty()) {
-                (_, true) => url.clone(),
-                (Some(pattern), false) => ConnectionString::with_schema(direct_url, &pattern)?,
-                (None, false) => direct_url.clone(),
-            };
-            all.push(Database { name: name.clone(), url });
-        }
-
-        // A publisher takes the URL of this source from `DATABASE_URL`.
-        if matches!(all.as_slice(), [only] if only.name == "default" && only.url.is_empty()) {
-            all.clear();
-        }
-        Ok(all)
-    }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Kafka {
-    brokers: Option<String>,
-    max_message_bytes: Option<usize>,
-    partitions: Option<usize>,
-    client: BTreeMap<String, SecretString>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Source {
-    url: String,
-    direct_url: String,
 }
 
 /// Expands the schema patterns in `databases`. A URL with a pattern, such as `?schema=tenant_*`, becomes one entry for
@@ -90,79 +46,6 @@ pub(crate) async fn own_databases(
     }
     anyhow::ensure!(!all.is_empty(), "no schema that matches the pattern has an outbox");
     Ok(Databases::Own(all))
-}
-
-/// Some tables of each of the shop's services, in the order of [`SERVICES`].
-const SHOP_TABLES: [&[&str]; 3] = [
-    &["menu", "orders", "order_lines"],
-    &["stock", "reservations", "reservation_lines"],
-    &["payments", "gateway_calls"],
-];
-
-/// What a database holds.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Contents {
-    /// The search path has no outbox and no inbox.
-    NoBrewTables,
-    /// The outbox or inbox of a user's own application.
-    Own,
-    /// The tables of the shop's service at this position in [`SERVICES`], in the database of that name.
-    Shop(usize),
-}
-
-async fn contents(client: &tokio_postgres::Client) -> anyhow::Result<Contents> {
-    let sql = "
-        select current_database()::text as name,
-               to_regclass('outbox_shard') is not null or to_regclass('processed_outbox_ids') is not null as has_brew,
-               array(select name from unnest($1::text[]) name where to_regclass(name) is not null) as tables";
-    let row = client.query_typed_one(sql, &[(&SHOP_TABLES.concat(), Type::TEXT_ARRAY)]).await?;
-    if !row.try_get::<_, bool>("has_brew")? {
-        return Ok(Contents::NoBrewTables);
-    }
-    let name: &str = row.try_get("name")?;
-    let tables: Vec<&str> = row.try_get("tables")?;
-    let is_service = |service: &usize| {
-        DATABASES[*service] == name && SHOP_TABLES[*service].iter().all(|table| tables.contains(table))
-    };
-    Ok((0..SERVICES.len()).find(is_service).map_or(Contents::Own, Contents::Shop))
-}
-
-/// Whether one of the shop's databases exists, or has its own URL.
-async fn has_shop(client: &tokio_postgres::Client, servers: &Servers) -> anyhow::Result<bool> {
-    let sql = "select from pg_database where datname = any ($1)";
-    let found = client.query_typed(sql, &[(&DATABASES.as_slice(), Type::TEXT_ARRAY)]).await?;
-    Ok(!found.is_empty() || !servers.overrides.is_empty())
-}
-
-/// Fails if a database that has one of the shop's names belongs to another application. A database that cannot be
-/// reached passes, because the command reports that if it needs the database.
-async fn refuse_foreign_database(servers: &Servers, name: &str) -> anyhow::Result<()> {
-    const TIMEOUT: Duration = Duration::from_secs(5);
-    let url = servers.database_url(name)?;
-    let read = async { contents(&operations::connect(&url).await?).await };
-    if !servers.overrides.contains_key(name)
-        && let Ok(Ok(Contents::Own)) = tokio::time::timeout(TIMEOUT, read).await
-    {
-        anyhow::bail!(
-            "DATABASE_URL has no outbox or inbox, and the database {name} is not the shop's; correct DATABASE_URL"
-        );
-    }
-    Ok(())
-}
-
-/// Returns the shop's databases, starting with that of the service at position `default` in [`SERVICES`].
-fn shop_databases(servers: &Servers, default: usize) -> anyhow::Result<Vec<Database>> {
-    let database = |(name, database): (&str, _)| {
-        anyhow::Ok(Database { name: name.to_owned(), url: servers.database_url(database)? })
-    };
-    let mut all = SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<Vec<_>>>()?;
-    all[..=default].rotate_right(1);
-    Ok(all)
-}
-
-pub(crate) fn is_same_server(one: &str, other: &str) -> bool {
-    let part = |url: &str, key| Some(url.parse::<ConnectionString>().ok()?.get(key)?.to_owned());
-    ["host", "port"].into_iter().all(|key| part(one, key) == part(other, key))
 }
 
 impl Target {

@@ -1,17 +1,15 @@
 //! The options with which every operator command selects its databases. docs/operations/commands.md has their order.
 
 use anyhow::{Context, ensure};
-use database::{
-    ConnectionString,
-    internal::{is_same_database, url_from_environment},
-};
+use database::{ConnectionString, internal::url_from_environment};
 use operations::{Database, Databases, internal::Advisor};
 use telemetry::output::{note, printable};
 
-use crate::target::{Target, is_same_server, own_databases};
-
-pub(crate) const OUTBOX_URL: &str = "BREW_OUTBOX_URL";
-pub(crate) const INBOX_URL: &str = "BREW_INBOX_URL";
+use super::{
+    rule::{INBOX_URL, OUTBOX_URL},
+    target::{Target, own_databases},
+    urls::is_same_schema,
+};
 
 #[derive(clap::Args)]
 pub(crate) struct Selector {
@@ -111,36 +109,6 @@ pub(crate) fn with_inboxes(mut databases: Databases, urls: &[String]) -> anyhow:
         }
     }
     Ok(databases)
-}
-
-/// Fails unless `url` has the database and the schema of one of `others`. `conflict` names the two selectors.
-pub(crate) fn require_among(url: &str, others: &[&str], conflict: &str) -> anyhow::Result<()> {
-    let agrees = others.iter().any(|other| is_same_schema(url, other));
-    ensure!(agrees, "{conflict} select different databases or schemas");
-    Ok(())
-}
-
-fn is_same_schema(url: &str, other: &str) -> bool {
-    let schema = |url: &str| {
-        let url = url.parse::<ConnectionString>().ok();
-        url.as_ref().and_then(|url| url.get("schema")).unwrap_or("public").to_owned()
-    };
-    let is_pattern = |url: &str| ConnectionString::schema_pattern(url).is_some();
-    is_same_database(url, other) && (schema(url) == schema(other) || is_pattern(url) || is_pattern(other))
-}
-
-/// Fails if a variable that the command has not read selects another server than the local one at `fallback_url`.
-pub(crate) fn refuse_fallback(fallback_url: &str) -> anyhow::Result<()> {
-    for (name, value) in settings::environment()? {
-        let is_setting = name.starts_with("BREW__SOURCES__") || name.starts_with("BREW__DATABASE__");
-        let is_selector = ["BREW_CONFIG", OUTBOX_URL, INBOX_URL].contains(&name.as_str())
-            || is_setting && name.trim_end_matches("__FILE").ends_with("__URL");
-        ensure!(
-            !is_selector || value.is_empty() || is_same_server(&value, fallback_url),
-            "{name} is set, but this command would use local servers; set DATABASE_URL, pass --config, or unset it"
-        );
-    }
-    Ok(())
 }
 
 /// Names the database that a command is about to change. Standard output is for scripts, and stays as it is.
