@@ -4,7 +4,6 @@ use tonic::{Code, Status};
 
 /// The reason why a request is refused. The error messages never contain any part of the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Denied {
     /// The request has no token.
     #[error("a bearer token is required")]

@@ -11,16 +11,12 @@ mod verifier;
 use std::{net::SocketAddr, sync::Arc};
 
 use rustls::ServerConfig;
-use tonic::{
-    metadata::MetadataMap,
-    transport::{Identity, Server, ServerTlsConfig},
-};
+use tonic::metadata::MetadataMap;
 
 pub use caller::{Caller, Denied};
 pub use error::Error;
-pub use options::{Options, load};
+pub use options::{Options, TlsOptions, TokenOptions};
 pub use quota::{Quota, Share};
-pub use tls::Certificate;
 pub use verifier::MAX_TOKEN_BYTES;
 use verifier::Verifier;
 
@@ -28,29 +24,26 @@ use verifier::Verifier;
 #[derive(Clone, Default)]
 pub struct Guard {
     verifier: Option<Arc<Verifier>>,
-    certificate: Option<Certificate>,
     tls: Option<Arc<ServerConfig>>,
 }
 
 impl Guard {
     /// Creates a guard. Validates the settings, and loads the configured signing keys and TLS certificate.
-    pub async fn new(options: &Options) -> Result<Self, Error> {
-        let mut guard =
-            Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), ..Self::default() };
-        if options.tls.is_set() {
-            // rustls cannot choose a default crypto provider by itself, because two are linked in. Install aws-lc-rs.
-            let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-            let (certificate, config) = tls::load(&options.tls).await?;
-            (guard.certificate, guard.tls) = (Some(certificate), Some(config));
-        }
-        Ok(guard)
+    pub async fn new(auth: &TokenOptions, tls: &TlsOptions) -> Result<Self, Error> {
+        let verifier = Verifier::new(auth).await?.map(Arc::new);
+        let tls = if tls.is_set() { Some(tls::load(tls).await?) } else { None };
+        Ok(Self { verifier, tls })
     }
 
     /// Creates a guard for the listener at `address`. Logs a warning if authentication or TLS is off and `address` is
     /// not a loopback address.
-    pub async fn for_listener(options: &Options, address: SocketAddr) -> Result<Self, Error> {
-        let guard = Self::new(options).await?;
-        match (address.ip().is_loopback(), guard.checks_tokens(), &guard.certificate) {
+    pub async fn for_listener(
+        auth: &TokenOptions,
+        tls: &TlsOptions,
+        address: SocketAddr,
+    ) -> Result<Self, Error> {
+        let guard = Self::new(auth, tls).await?;
+        match (address.ip().is_loopback(), guard.checks_tokens(), &guard.tls) {
             (false, false, _) => {
                 tracing::warn!(%address, "authentication is off, so every caller is an operator; set `auth.jwks`")
             }
@@ -73,19 +66,6 @@ impl Guard {
     /// Returns a TLS configuration that always serves the latest valid certificate, or `None` if TLS is off.
     pub fn tls(&self) -> Option<Arc<ServerConfig>> {
         self.tls.clone()
-    }
-
-    /// Returns the listener's certificate as it was when the guard was created, or `None` if TLS is off.
-    pub fn certificate(&self) -> Option<&Certificate> {
-        self.certificate.as_ref()
-    }
-
-    /// Adds TLS to a gRPC server, if TLS is on. That server keeps its first certificate, unlike one that uses
-    /// [`Self::tls`].
-    pub fn secure(&self, server: Server) -> Result<Server, tonic::transport::Error> {
-        let Some(Certificate { chain, key }) = &self.certificate else { return Ok(server) };
-        let handshake = std::time::Duration::from_secs(10);
-        server.tls_config(ServerTlsConfig::new().identity(Identity::from_pem(chain, key)).timeout(handshake))
     }
 
     /// Verifies `token` and returns the caller that it identifies. With authentication off, every caller is an

@@ -15,23 +15,22 @@ use secrecy::ExposeSecret;
 use telemetry::{catalogue, metrics};
 use tokio::sync::watch;
 
-use crate::{Error, options::Tls};
+use crate::{Error, TlsOptions};
 
 const CERT_FILE: &str = "tls.cert_file";
 const KEY_FILE: &str = "tls.key_file";
 
-/// A listener's certificate chain and private key.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct Certificate {
-    /// The certificate chain, in PEM format.
-    pub chain: Vec<u8>,
-    /// The private key, in PEM format.
-    pub key: Vec<u8>,
+/// A listener's certificate chain and private key, in PEM format.
+struct Certificate {
+    chain: Vec<u8>,
+    key: Vec<u8>,
 }
 
-/// Returns the certificate as it is now, and a server configuration that follows changes of its files.
-pub(crate) async fn load(options: &Tls) -> Result<(Certificate, Arc<ServerConfig>), Error> {
+/// Returns a server configuration that follows changes of the certificate's files.
+pub(crate) async fn load(options: &TlsOptions) -> Result<Arc<ServerConfig>, Error> {
+    // rustls cannot choose a default crypto provider by itself, because two are linked in.
+    let _already_installed = aws_lc_rs::default_provider().install_default();
+
     let [chain, key] =
         [&options.cert_file, &options.key_file].map(|path| Credential::of(&Source::File(path.into())));
     let mut files = Files { chain, key };
@@ -43,7 +42,7 @@ pub(crate) async fn load(options: &Tls) -> Result<(Certificate, Arc<ServerConfig
         builder.with_safe_default_protocol_versions().map_err(|error| Error::new(CERT_FILE, error))?;
     let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(Current(current)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok((first, Arc::new(config)))
+    Ok(Arc::new(config))
 }
 
 #[derive(Debug)]

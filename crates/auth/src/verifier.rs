@@ -3,7 +3,7 @@
 use jsonwebtoken::{Algorithm, Validation, errors::ErrorKind};
 use serde_json::Value;
 
-use crate::{Caller, Denied, Error, keys::Keys, options::Tokens};
+use crate::{Caller, Denied, Error, TokenOptions, keys::Keys};
 
 /// The size limit of a token. It fits a token from Microsoft Entra ID that lists 200 groups, the most that it includes.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
@@ -11,13 +11,13 @@ pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 const LEEWAY_S: u64 = 30;
 
 pub(crate) struct Verifier {
-    options: Tokens,
+    options: TokenOptions,
     keys: Keys,
 }
 
 impl Verifier {
     /// Validates the `[auth]` settings and loads the issuer's keys. Returns `None` if authentication is off.
-    pub(crate) async fn new(options: &Tokens) -> Result<Option<Self>, Error> {
+    pub(crate) async fn new(options: &TokenOptions) -> Result<Option<Self>, Error> {
         if !options.is_set() {
             return Ok(None);
         }
@@ -75,7 +75,7 @@ impl Verifier {
     }
 
     fn is_operator(&self, claims: &Value) -> bool {
-        let Tokens { operator_claim, operator_scope: wanted, .. } = &self.options;
+        let TokenOptions { operator_claim, operator_scope: wanted, .. } = &self.options;
         if !operator_claim.is_empty() {
             return has_value(claims, operator_claim, wanted);
         }

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 async fn guard(issuer: &Issuer, changes: &[(&str, &str)]) -> Result<Guard, auth::Error> {
     let changes = changes.iter().map(|(name, value)| (format!("BREW__{name}"), (*value).to_owned()));
     let settings = issuer.settings().map(|(name, value)| (name.to_owned(), value));
-    Guard::new(&Options::from_variables(settings.into_iter().chain(changes)).unwrap()).await
+    let Options { auth, tls } = Options::from_variables(settings.into_iter().chain(changes)).unwrap();
+    Guard::new(&auth, &tls).await
 }
 
 async fn skip(seconds: u64) {

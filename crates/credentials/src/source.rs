@@ -53,8 +53,9 @@ impl Source {
                 runtime.block_on(run(program, arguments, COMMAND_TIMEOUT))?
             }
         };
-        let text = String::from_utf8_lossy(&bytes);
-        match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
+        // This also reads UTF-16 with a byte order mark, which Windows PowerShell writes.
+        let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+        match text.trim_end_matches(['\r', '\n']) {
             // A file is empty for a moment while a program overwrites it.
             "" => Err(io::Error::other("it is empty")),
             _ if bytes.len() as u64 >= MAX_BYTES => Err(io::Error::other("it is not smaller than 1 MiB")),
@@ -114,6 +115,16 @@ mod tests {
     fn command_gets_its_arguments_without_shell_expansion() {
         assert_eq!(output_of("echo 'two  words' $HOME; *").unwrap(), "two  words $HOME; *");
         assert!(Source::command(" ").is_none() && Source::command("echo 'open").is_none());
+    }
+
+    #[test]
+    fn file_is_decoded_by_its_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}sécret\r\n";
+        for bytes in [text.into(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(Source::File(file.path().into()).read().unwrap().expose_secret(), "sécret");
+        }
     }
 
     #[test]

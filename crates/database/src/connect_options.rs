@@ -47,14 +47,8 @@ struct Follower {
 impl Follower {
     async fn update(&mut self) {
         let mut chosen = self.with_password(PgConnectOptions::clone(&self.pool.connect_options()));
-        if self
-            .certificates
-            .iter_mut()
-            .filter(|file| file.has_changed())
-            .filter_map(Credential::latest)
-            .count()
-            > 0
-        {
+        let changed = self.certificates.iter_mut().filter(|file| file.has_changed());
+        if changed.filter_map(Credential::latest).count() > 0 {
             chosen = without_cached_certificates(chosen);
         }
         self.pool.set_connect_options(chosen);

@@ -17,8 +17,8 @@ pub enum Error {
     Url,
     /// [`await_schema`](crate::await_schema) timed out while it waited for another process to apply the migrations.
     #[error(
-        "the database schema is still not up to date after {waited_s} s: {why}; check that the migration \
-         job runs"
+        "the database schema is still not up to date after {waited_s} s: {why}; run `migrate`, or check that \
+         the migration job runs"
     )]
     NoSchema {
         /// The result of the last check: either the list of missing migrations or an error message.

@@ -2,13 +2,13 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use postgres_protocol::escape::escape_identifier;
 use sea_orm::{
     ColumnTrait, ConnectionTrait, DatabaseConnection, DbBackend, DbErr, EntityTrait, QueryFilter, Statement,
 };
 use sea_orm_migration::{
     MigrationName, MigrationTrait, SchemaManager, async_trait, migrator::MigratorTraitSelf, seaql_migrations,
 };
-
 use secrecy::ExposeSecret;
 use tokio::time::Instant;
 
@@ -120,20 +120,12 @@ async fn migrate_once(
     tx.commit().await
 }
 
-/// Opens a connection, applies the missing `migrations` with [`migrate`], and closes the connection.
-///
-/// # Errors
-/// Returns an error if the URL is malformed or [`migrate`] fails.
-pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result<(), Error> {
-    migrate_and_grant(options, migrations, None).await
-}
-
 /// Opens a connection, applies the missing `migrations` and runs the SQL script `grants`. The script runs in the same
 /// transaction as the migrations, so no service sees a new table before it has the privileges to use it.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed, or if a migration or `grants` fails.
-pub async fn migrate_and_grant(
+pub async fn migrate_at(
     options: &Options,
     migrations: Vec<Migration>,
     grants: Option<&str>,
@@ -160,17 +152,10 @@ async fn create_schema(
     schema: &str,
     migrations: &[Migration],
 ) -> Result<(), DbErr> {
-    let name = format!("\"{}\"", schema.replace('"', "\"\""));
+    let name = escape_identifier(schema);
     let exists = async |sql| {
-        Ok::<_, DbErr>(
-            db.query_one_raw(Statement::from_sql_and_values(
-                DbBackend::Postgres,
-                sql,
-                [name.as_str().into()],
-            ))
-            .await?
-            .is_some(),
-        )
+        let query = Statement::from_sql_and_values(DbBackend::Postgres, sql, [name.as_str().into()]);
+        db.query_one_raw(query).await.map(|row| row.is_some())
     };
     let has_history = "
         select 1 from pg_class

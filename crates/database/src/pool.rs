@@ -194,5 +194,4 @@ pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFut
     }
 }
 
-/// The future that a readiness check from [`pinger`] returns.
-pub type PingFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+type PingFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;

@@ -1,4 +1,4 @@
-//! Tells the Postgres primary from a standby. sqlx does not support `target_session_attrs`.
+//! Distinguishes the Postgres primary from a standby. sqlx does not support `target_session_attrs`.
 
 use sea_orm::sqlx::{self, Executor, Row};
 

@@ -1,5 +1,7 @@
 //! The schema that a connection string names, and the check that a session has reached it.
 
+use postgres_protocol::escape::escape_identifier;
+
 use crate::{ConnectionString, connection_string::AS_WRITTEN};
 
 /// The query whose two columns are the arguments of [`WantedSchema::is_reached`].
@@ -38,7 +40,7 @@ impl WantedSchema {
     }
 
     pub(crate) fn search_path(&self) -> String {
-        self.0.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect::<Vec<_>>().join(",")
+        self.0.iter().map(|name| escape_identifier(name)).collect::<Vec<_>>().join(",")
     }
 
     /// Whether a session with this `current_schema` and `search_path` uses the schema, which need not exist yet. A

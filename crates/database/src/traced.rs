@@ -4,7 +4,7 @@ use sea_orm::DbErr;
 use telemetry::spans;
 use tracing::Instrument;
 
-use crate::failure::sqlstate;
+use crate::errors::sqlstate;
 
 /// OpenTelemetry's `error.type` for an error without a code, such as a lost connection.
 const OTHER_ERROR: &str = "_OTHER";

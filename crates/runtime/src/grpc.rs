@@ -10,8 +10,6 @@ use tonic::{
 };
 use tonic_health::server::HealthReporter;
 
-pub use crate::compat::ending;
-
 /// The maximum size of a gRPC request. Larger requests are rejected before they are read, because a decoded request
 /// takes many times its size in memory. The largest valid request, an order, is half this size.
 pub const MAX_REQUEST_BYTES: usize = 64 * 1024;

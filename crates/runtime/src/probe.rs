@@ -16,10 +16,10 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns an error if there is no response within 2 seconds, or if the service is not ready. In the second case, the
 /// error lists the parts that are not ready.
 pub async fn healthcheck(admin: SocketAddr) -> Result<(), Error> {
-    let place = reachable(admin);
-    let no_answer = |source| Error::NoAnswer { place, source };
+    let address = reachable(admin);
+    let no_answer = |source| Error::NoAnswer { address, source };
     let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().map_err(no_answer)?;
-    let response = client.get(format!("http://{place}/readyz")).send().await.map_err(no_answer)?;
+    let response = client.get(format!("http://{address}/readyz")).send().await.map_err(no_answer)?;
     if response.status().is_success() {
         return Ok(());
     }

@@ -41,22 +41,12 @@ impl Drop for UnsavedWork {
 
 /// Returns a token that is cancelled at the first SIGTERM or SIGINT.
 ///
-/// If `drains` is true, the process finishes its work in progress after the first signal. A further SIGINT aborts it at
-/// once, as a user at a terminal expects.
+/// If `drains` is false, the first signal exits the process with status 143, as an unhandled SIGTERM would.
 ///
-/// If `drains` is false, the first signal exits the process with status 143, as an unhandled SIGTERM would. Postgres
-/// rolls back its open transactions.
-///
-/// # Errors
-/// Returns an error if the signal handlers cannot be installed.
-pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
-    listen(drains, None)
-}
-
-/// Returns a token that is cancelled at the first SIGTERM or SIGINT, like [`shutdown_token`], and enforces a deadline.
-/// The signal starts the grace period `grace`. If the process is still running shortly before that period ends, it
-/// exits with status 0, or 1 if it has [`UnsavedWork`]. The margin is one second or a fifth of `grace`, whichever is
-/// less.
+/// If `drains` is true, the process finishes its work in progress, and the signal starts the grace period `grace`. If
+/// the process is still running shortly before that period ends, it exits with status 0, or 1 if it has
+/// [`UnsavedWork`]. The margin is one second or a fifth of `grace`, whichever is less. A further SIGINT aborts the
+/// process at once, as a user at a terminal expects.
 ///
 /// The deadline is needed because the process can hang on an unreachable dependency while it drains, closes clients or
 /// flushes spans. Abandoning these steps is safe. Postgres rolls back open transactions. Outbox rows that are not yet
@@ -65,12 +55,8 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
 /// # Errors
 /// Returns an error if the signal handlers cannot be installed.
 pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<CancellationToken> {
-    listen(drains, Some(grace))
-}
-
-/// The signals have their own thread and runtime, because a write to a full log pipe can block every other thread. The
-/// deadline must also hold while the main runtime shuts down and waits for its blocking tasks.
-fn listen(drains: bool, grace: Option<Duration>) -> std::io::Result<CancellationToken> {
+    // The signals have their own thread and runtime, because a write to a full log pipe can block every other thread.
+    // The deadline must also hold while the main runtime shuts down and waits for its blocking tasks.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let signals = {
         let _context = runtime.enter();
@@ -90,7 +76,7 @@ struct Signals {
 
 impl Signals {
     #[expect(clippy::disallowed_methods, reason = "the process has nothing to drain, or no time left")]
-    async fn handle(mut self, drains: bool, grace: Option<Duration>, token: CancellationToken) {
+    async fn handle(mut self, drains: bool, grace: Duration, token: CancellationToken) {
         let signal = tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "interrupted",
@@ -99,13 +85,11 @@ impl Signals {
             std::process::exit(143);
         }
 
-        let deadline = sleep(grace.map_or(Duration::MAX, |grace| grace - MAX_MARGIN.min(grace / 5)));
+        let deadline = sleep(grace - MAX_MARGIN.min(grace / 5));
         try_log(move || tracing::info!("{signal}: draining")).await;
         token.cancel();
-        if grace.is_some() {
-            // A forced exit would skip the flush at the end of a normal shutdown.
-            thread::spawn(telemetry::flush_spans);
-        }
+        // A forced exit would skip the flush at the end of a normal shutdown.
+        thread::spawn(telemetry::flush_spans);
 
         tokio::select! {
             () = deadline => {

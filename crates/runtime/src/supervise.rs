@@ -28,10 +28,10 @@ pub enum Error {
         grace_ms: u128,
     },
     /// The admin port did not respond.
-    #[error("no response from {place}")]
+    #[error("no response from {address}")]
     NoAnswer {
         /// The address that was queried.
-        place: SocketAddr,
+        address: SocketAddr,
         /// The HTTP client's error.
         source: reqwest::Error,
     },

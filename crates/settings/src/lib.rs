@@ -3,20 +3,19 @@
 //! keys together.
 
 mod check;
-#[doc(hidden)]
-pub mod internal;
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
 };
 
 use config::{Config, Environment, File, FileFormat};
-use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The prefix of the environment variables that override settings. They are named `BREW__SECTION__KEY`.
-pub const ENV_PREFIX: &str = "BREW";
+const ENV_PREFIX: &str = "BREW";
 
 /// The prefixes of the environment variables that Brew reads.
 const OWN_VARIABLES: [&str; 6] =
@@ -25,7 +24,7 @@ const OWN_VARIABLES: [&str; 6] =
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The `config` crate failed to read or merge the defaults, the settings file and the environment variables.
+    /// The `config` crate failed to merge the defaults, the settings file and the environment variables.
     #[error("settings cannot be read: {0}")]
     Unreadable(#[from] config::ConfigError),
     /// The compiled-in defaults are not valid TOML, which indicates a bug.
@@ -34,6 +33,9 @@ pub enum Error {
     /// The file named on the command line does not exist.
     #[error("settings file {} does not exist", .0.display())]
     NoFile(PathBuf),
+    /// The settings file exists, but reading it failed.
+    #[error("settings file {} cannot be read: {}", .0.display(), .1)]
+    UnreadableFile(PathBuf, io::Error),
     /// The settings file is not valid TOML. The message omits the line's text, because it may contain a password.
     #[error("settings file {}, line {line}: {why}", .file.display())]
     NoToml {
@@ -74,11 +76,7 @@ pub fn load<T: DeserializeOwned>(
     let variables = variables(env)?.into_iter().collect();
     let mut builder = Config::builder().add_source(File::from_str(defaults, FileFormat::Toml));
     if let Some(path) = file {
-        if !path.is_file() {
-            return Err(Error::NoFile(path.to_owned()));
-        }
-        check_toml(path)?;
-        builder = builder.add_source(File::from(path).format(FileFormat::Toml));
+        builder = builder.add_source(File::from_str(&read_toml(path)?, FileFormat::Toml));
     }
     let environment =
         Environment::with_prefix(ENV_PREFIX).prefix_separator("__").separator("__").source(Some(variables));
@@ -119,10 +117,14 @@ pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTre
     let (files, mut values): (BTreeMap<_, _>, _) = ours.partition(|(name, _)| name.ends_with("__FILE"));
     for (name, path) in files {
         let invalid = |problem| Error::Invalid(vec![format!("{name}: {problem}")]);
-        let text = std::fs::read_to_string(&path)
-            .map_err(|error| invalid(format!("cannot read the file: {error}")))?;
+        let text =
+            read_text(path.as_ref()).map_err(|error| invalid(format!("cannot read the file: {error}")))?;
+        if text.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(invalid("the file is not valid UTF-8".to_owned()));
+        }
+
         let plain = name.trim_end_matches("__FILE");
-        let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        let text = text.trim_end_matches(['\r', '\n']);
         if values.insert(plain.to_owned(), text.to_owned()).is_some() {
             return Err(invalid(format!("{plain} is set too; remove one of them")));
         }
@@ -133,26 +135,34 @@ pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTre
     Ok(values)
 }
 
-fn check_toml(path: &Path) -> Result<(), Error> {
-    // Ignore a read error here, because the `config` crate reports it later.
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let Err(error) = toml::from_str::<toml::Table>(&text) else { return Ok(()) };
+/// Returns the text of the settings file at `path`, if it is valid TOML.
+fn read_toml(path: &Path) -> Result<String, Error> {
+    if !path.is_file() {
+        return Err(Error::NoFile(path.to_owned()));
+    }
+    let text = read_text(path).map_err(|error| Error::UnreadableFile(path.to_owned(), error))?;
+
+    let Err(error) = toml::from_str::<toml::Table>(&text) else { return Ok(text) };
     let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
     let line = before.matches('\n').count() + 1;
     Err(Error::NoToml { file: path.to_owned(), line, why: error.message().to_owned() })
 }
 
-/// Deserializes an empty string as `None`. Use it with `#[serde(deserialize_with)]`.
-///
-/// # Errors
-/// Returns an error if the value is not a string.
-pub fn empty_is_none<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::Error> {
-    let text = String::deserialize(value)?;
-    Ok(Some(text).filter(|text| !text.is_empty()))
+/// Reads UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes. Invalid bytes become U+FFFD.
+fn read_text(path: &Path) -> io::Result<String> {
+    let bytes = std::fs::read(path)?;
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    if text.contains('\0') {
+        return Err(io::Error::other(
+            "it has a NUL, as in UTF-16 without a byte order mark; save it as UTF-8",
+        ));
+    }
+    Ok(text.into_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde::Deserialize;
 
     use super::*;
 
@@ -186,6 +196,27 @@ mod tests {
         assert!(load_value(&[from_file, ("BREW__DATABASE__URL", "x")]).is_err());
         std::fs::remove_file(&path).unwrap();
         assert!(load_value(&[from_file]).unwrap_err().to_string().contains(from_file.0));
+    }
+
+    #[test]
+    fn file_is_decoded_by_its_byte_order_mark_or_refused_with_the_cause() {
+        let path = std::env::temp_dir().join(format!("brew-encoded-{}", std::process::id()));
+        let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        let load_both = |bytes: Vec<u8>| {
+            std::fs::write(&path, bytes).unwrap();
+            let from_variable = load_value(&[("BREW__NAME__FILE", path.to_str().unwrap())]);
+            [load::<Value>(DEFAULTS, Some(&path), []), from_variable]
+        };
+
+        let text = "\u{feff}name = 'é'\r\n";
+        for bytes in [text.into(), utf16(text)] {
+            assert_eq!(load_both(bytes).map(|loaded| loaded.unwrap()["name"].take()), ["é", "name = 'é'"]);
+        }
+        for loaded in load_both(utf16("name = 'e'")) {
+            assert!(loaded.unwrap_err().to_string().contains("UTF-16"));
+        }
+        assert!(load_both(b"caf\xe9".into())[1].as_ref().unwrap_err().to_string().contains("UTF-8"));
+        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]

@@ -19,7 +19,11 @@ pub fn current() -> BTreeMap<String, String> {
 /// Returns the `traceparent` of `span`, and its `tracestate` if it has one.
 #[must_use]
 pub fn of(span: &Span) -> BTreeMap<String, String> {
-    inject(&span.context())
+    let context = span.context();
+    let mut carrier = HashMap::new();
+    global::get_text_map_propagator(|propagator| propagator.inject_context(&context, &mut carrier));
+    // Drop empty values, because the propagator writes an empty `tracestate` for a trace that has none.
+    carrier.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }
 
 /// The names of the headers that carry a trace context in HTTP, gRPC, Kafka and the outbox.
@@ -63,16 +67,8 @@ impl Extractor for Headers<'_> {
     }
 }
 
-fn inject(context: &Context) -> BTreeMap<String, String> {
-    let mut carrier = HashMap::new();
-    global::get_text_map_propagator(|propagator| propagator.inject_context(context, &mut carrier));
-    // Drop empty values, because the propagator writes an empty `tracestate` for a trace that has none.
-    carrier.into_iter().filter(|(_, value)| !value.is_empty()).collect()
-}
-
 /// Returns the current trace's id in hexadecimal, if the trace is sampled.
-#[must_use]
-pub fn sent_trace_id() -> Option<String> {
+pub(crate) fn sent_trace_id() -> Option<String> {
     let context = Span::current().context();
     let span = context.span();
     span.span_context().is_sampled().then(|| span.span_context().trace_id().to_string())

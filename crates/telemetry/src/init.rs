@@ -6,7 +6,6 @@ use opentelemetry::{
     KeyValue, global,
     trace::{TraceContextExt, TracerProvider},
 };
-
 use opentelemetry_sdk::{
     Resource,
     propagation::TraceContextPropagator,
@@ -34,7 +33,7 @@ const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 const DEFAULT_FILTER: &str =
     "info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,pgwire_replication::client::tokio_client=off";
 
-/// `brewctl dev` sets this variable, because a person reads its output even in a file or a CI job.
+/// `brewctl dev` sets this variable, because its logs must stay plain text in a file or a CI job.
 pub const PLAIN_LOGS: &str = "BREW_PLAIN_LOGS";
 
 /// Keeps tracing running. Call [`Guard::finish`] to flush the remaining spans.
@@ -54,7 +53,6 @@ impl Guard {
 static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 
 /// Exports the spans that have ended so far. This blocks the thread until the export finishes or times out.
-#[doc(hidden)]
 pub fn flush_spans() {
     if let Some(Err(error)) = PROVIDER.get().map(SdkTracerProvider::force_flush) {
         tracing::warn!(%error, "not all spans were sent");

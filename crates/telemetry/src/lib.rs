@@ -2,17 +2,13 @@
 //! propagation.
 
 pub mod catalogue;
-mod compat;
 pub mod context;
 mod environment;
 mod error;
 mod event_type;
 mod export;
 mod init;
-#[doc(hidden)]
-pub mod internal;
 pub mod metrics;
-#[doc(hidden)]
 pub mod proxy;
 mod reason;
 mod repeats;
@@ -24,8 +20,10 @@ mod terminal;
 
 pub use environment::version;
 pub use error::Error;
-pub use init::{Guard, flush_spans, init, init_traces, init_traces_to};
+pub use init::{Guard, PLAIN_LOGS, flush_spans, init, init_traces, init_traces_to};
 pub use reason::Reason;
+pub use repeats::Repeats;
+pub use terminal::escape_controls;
 
 /// Formats an error and all its causes on one line. A database error can quote a row, so log the error of a statement
 /// that handles events with `database::reason` instead.

@@ -206,8 +206,7 @@ fn status(headers: &HeaderMap) -> &'static str {
 }
 
 /// Extracts the trace context headers, `traceparent` and `tracestate`, from `headers`.
-#[must_use]
-pub fn carrier(headers: &HeaderMap) -> BTreeMap<String, String> {
+fn carrier(headers: &HeaderMap) -> BTreeMap<String, String> {
     context::NAMES
         .into_iter()
         .filter_map(|name| Some((name.to_owned(), headers.get(name)?.to_str().ok()?.to_owned())))

@@ -39,6 +39,8 @@ fn shared(text: &str) -> StringValue {
 pub struct Send<'a> {
     /// The record's position and identity.
     pub message: Message<'a>,
+    /// The event's type, or an empty string.
+    pub event_type: &'a str,
     /// The row's headers, which carry the context of the span in which the event was written.
     pub created: &'a BTreeMap<String, String>,
     /// The producer and its broker.
@@ -51,7 +53,7 @@ pub struct Send<'a> {
 }
 
 /// Records the span for an attempt to send a record, from `began` until now. Call it only for a sampled trace.
-pub fn record_send(send: &Send<'_>, event_type: &str, began: SystemTime) {
+pub fn record_send(send: &Send<'_>, began: SystemTime) {
     let Some(tracer) = TRACER.get() else { return };
     let parent = context::extract(send.created);
     let created = parent.span().span_context().clone();
@@ -64,7 +66,7 @@ pub fn record_send(send: &Send<'_>, event_type: &str, began: SystemTime) {
         .with_kind(SpanKind::Client)
         .with_start_time(began)
         .with_links(vec![Link::with_context(created)])
-        .with_attributes(attributes(send, event_type));
+        .with_attributes(attributes(send));
     let mut span = tracer.build_with_context(builder, &parent);
     if let Some(error) = send.error {
         span.set_status(Status::error(error));
@@ -72,7 +74,7 @@ pub fn record_send(send: &Send<'_>, event_type: &str, began: SystemTime) {
     span.end();
 }
 
-fn attributes(send: &Send<'_>, event_type: &str) -> Vec<KeyValue> {
+fn attributes(send: &Send<'_>) -> Vec<KeyValue> {
     let Send { message, sender, .. } = send;
     let text = |value: &str| Value::String(StringValue::from(value.to_owned()));
     let mut attributes = Vec::with_capacity(15);
@@ -88,7 +90,7 @@ fn attributes(send: &Send<'_>, event_type: &str) -> Vec<KeyValue> {
         KeyValue::new("server.port", sender.port),
     ]);
 
-    attributes.extend(event_type::attribute(event_type));
+    attributes.extend(event_type::attribute(send.event_type));
     if let Some((wait_ms, attempt)) = send.waited {
         attributes.push(KeyValue::new("brew.outbox.wait_ms", wait_ms));
         attributes.push(KeyValue::new("brew.outbox.attempt", attempt));

@@ -10,12 +10,12 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use crate::context;
 pub use crate::{
-    compat::{on, send},
-    send_span::{Send, Sender},
+    event_type::record_event_type,
+    send_span::{Send, Sender, record_send},
 };
 
 /// The `tracing` target of all exported spans.
-pub const TARGET: &str = "brew";
+pub(crate) const TARGET: &str = "brew";
 
 /// The tracer that creates exported spans. It is set only if this process exports spans.
 pub(crate) static TRACER: OnceLock<SdkTracer> = OnceLock::new();

@@ -2,7 +2,6 @@
 
 /// Why a connection string was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConnectionStringError {
     /// The string is malformed. The field completes the sentence "the database URL must ...".
     #[error("the database URL must {0}")]
