@@ -9,6 +9,8 @@ mod event_type;
 mod export;
 mod init;
 pub mod metrics;
+#[cfg(feature = "output")]
+pub mod output;
 pub mod proxy;
 mod reason;
 mod repeats;
