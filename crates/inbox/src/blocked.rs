@@ -9,25 +9,13 @@
 use std::collections::BTreeMap;
 
 use events::Place;
-use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement, TransactionTrait,
-    Value,
-};
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, Value};
 
 use crate::{
-    Arrival, Error,
-    old_holds::original_offset,
-    text::{Escapes, escape_text},
+    Arrival, Blocker, Error,
+    encoding::{Escapes, escape_text},
+    holds::original_offset,
 };
-
-/// The dead letter that blocks a record. It is the earliest dead letter of the record's aggregate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blocker {
-    /// The position at which the dead-lettered record was first published.
-    pub place: Place,
-    /// The outbox id of the dead-lettered record, if it had one.
-    pub outbox_id: Option<i64>,
-}
 
 /// A topic and an aggregate id.
 type AggregateKey = (String, String);
@@ -111,56 +99,6 @@ pub async fn record_dead_letter(
         }
         inserted => inserted.map_err(Error::Waits),
     }
-}
-
-/// Whether this role may store ids, but lacks a privilege on `dead_letter_waits`. A role without any grant may be
-/// waiting for a restore to end, so it does not count.
-///
-/// # Errors
-/// Returns an error if the query fails.
-pub async fn is_denied_holds(db: &DatabaseConnection) -> Result<bool, DbErr> {
-    let sql = "select from unnest('{select, insert, update, delete}'::text[]) privilege
-                where has_table_privilege(to_regclass('processed_outbox_ids'), 'insert')
-                  and not has_table_privilege(to_regclass('dead_letter_waits'), privilege)";
-    Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
-}
-
-/// Returns the first `limit` dead letters of `aggregates` in the partition of `last`, up to and including `last`.
-/// The result maps each original offset to its aggregate.
-pub async fn held_offsets(
-    db: &DatabaseConnection,
-    consumer: &str,
-    aggregates: Vec<String>,
-    last: &Place,
-    limit: i64,
-) -> Result<BTreeMap<i64, String>, DbErr> {
-    let tx = db.begin().await?;
-    let texts: Vec<&str> = aggregates.iter().map(String::as_str).collect();
-    let escapes = Escapes::find(&tx, texts).await?;
-    let stored: Vec<String> = aggregates.iter().map(|aggregate| escapes.stored(aggregate)).collect();
-
-    let sql =
-        "select record_offset, array_position($2::text[], aggregate_id) - 1 as index from dead_letter_waits
-                where consumer = $1 and aggregate_id = any ($2::text[])
-                  and topic = $3 and partition = $4 and record_offset between 0 and $5
-                order by record_offset limit $6";
-    let values: [Value; 6] = [
-        consumer.into(),
-        stored.into(),
-        last.topic.as_str().into(),
-        last.partition.into(),
-        last.offset.into(),
-        limit.into(),
-    ];
-    let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
-    tx.commit().await?;
-
-    let mut held = BTreeMap::new();
-    for row in rows {
-        let index: i32 = row.try_get("", "index")?;
-        held.insert(row.try_get("", "record_offset")?, aggregates[index as usize].clone());
-    }
-    Ok(held)
 }
 
 /// Locks the `dead_letter_waits` rows of the aggregates in `batch`, and returns them grouped by aggregate.

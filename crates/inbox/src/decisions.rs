@@ -7,7 +7,7 @@ use database::Decider;
 use events::{Envelope, Place};
 use tokio_postgres::{Client, Row};
 
-use crate::{Error, old_holds::SHIFT, text::stored_text};
+use crate::{Error, encoding::stored_text, holds::SHIFT};
 
 /// An operator's decision about a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

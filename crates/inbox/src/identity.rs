@@ -8,7 +8,7 @@ use sea_orm::{
 };
 use uuid::Uuid;
 
-use crate::text::Escapes;
+use crate::encoding::Escapes;
 
 /// An outbox id, a source and an event id.
 pub(crate) type EventKey = (i64, String, Uuid);

@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, time::SystemTime};
 
-use events::{Place, header, internal::RawRecord};
+use events::{Place, header};
 use sha2::{Digest, Sha256};
 use tokio_postgres::{Error, Row, types::Type};
 use uuid::Uuid;
@@ -14,6 +14,19 @@ pub const IS_HELD: &str = include_str!("../sql/waiting/is_held.sql");
 
 static PROMOTE: LazyLock<String> =
     LazyLock::new(|| include_str!("../sql/waiting/promote.sql").replace(":is_held", IS_HELD));
+
+/// A Kafka record's exact bytes. `None` stands for null.
+#[derive(Debug, Clone, Default)]
+pub struct RawRecord<'a> {
+    /// The record's key.
+    pub key: Option<&'a [u8]>,
+    /// The record's value.
+    pub value: Option<&'a [u8]>,
+    /// The headers' names, in order.
+    pub header_names: Vec<&'a [u8]>,
+    /// The value for each of `header_names`.
+    pub header_values: Vec<Option<&'a [u8]>>,
+}
 
 /// A record to store.
 pub struct NewEvent<'a> {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tokio_postgres::{Client, Error, Row, types::Type};
 use uuid::Uuid;
 
-use crate::{internal::merge_gaps, session::Session};
+use crate::{gaps::merge_gaps, session::Session};
 
 /// A check is overdue after twice its delay plus this time. A restarted console needs one delay to resume.
 const GRACE: Duration = Duration::from_secs(30);

@@ -4,10 +4,15 @@
 //! record of the new topic, whose offsets start at 0 again. Each recreation therefore subtracts [`SHIFT`] from the
 //! offsets of the topic's holds. An old hold blocks its key in every partition, because their number may have changed.
 
-use events::Place;
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, FromQueryResult, Statement, Value};
+use std::collections::BTreeMap;
 
-use crate::text::escape_text;
+use events::Place;
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DbBackend, DbErr, FromQueryResult, Statement, TransactionTrait,
+    Value,
+};
+
+use crate::encoding::{Escapes, escape_text};
 
 /// Exceeds every real offset, and leaves room for 9,000 recreations.
 pub(crate) const SHIFT: i64 = 1_000_000_000_000_000;
@@ -66,4 +71,54 @@ impl OldHolds {
         })?;
         Some(Place { offset: hold.record_offset, ..redriven_from.clone() })
     }
+}
+
+/// Whether this role may store ids, but lacks a privilege on `dead_letter_waits`. A role without any grant may be
+/// waiting for a restore to end, so it does not count.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn is_denied_holds(db: &DatabaseConnection) -> Result<bool, DbErr> {
+    let sql = "select from unnest('{select, insert, update, delete}'::text[]) privilege
+                where has_table_privilege(to_regclass('processed_outbox_ids'), 'insert')
+                  and not has_table_privilege(to_regclass('dead_letter_waits'), privilege)";
+    Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
+}
+
+/// Returns the first `limit` dead letters of `aggregates` in the partition of `last`, up to and including `last`.
+/// The result maps each original offset to its aggregate.
+pub async fn held_offsets(
+    db: &DatabaseConnection,
+    consumer: &str,
+    aggregates: Vec<String>,
+    last: &Place,
+    limit: i64,
+) -> Result<BTreeMap<i64, String>, DbErr> {
+    let tx = db.begin().await?;
+    let texts: Vec<&str> = aggregates.iter().map(String::as_str).collect();
+    let escapes = Escapes::find(&tx, texts).await?;
+    let stored: Vec<String> = aggregates.iter().map(|aggregate| escapes.stored(aggregate)).collect();
+
+    let sql =
+        "select record_offset, array_position($2::text[], aggregate_id) - 1 as index from dead_letter_waits
+                where consumer = $1 and aggregate_id = any ($2::text[])
+                  and topic = $3 and partition = $4 and record_offset between 0 and $5
+                order by record_offset limit $6";
+    let values: [Value; 6] = [
+        consumer.into(),
+        stored.into(),
+        last.topic.as_str().into(),
+        last.partition.into(),
+        last.offset.into(),
+        limit.into(),
+    ];
+    let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    tx.commit().await?;
+
+    let mut held = BTreeMap::new();
+    for row in rows {
+        let index: i32 = row.try_get("", "index")?;
+        held.insert(row.try_get("", "record_offset")?, aggregates[index as usize].clone());
+    }
+    Ok(held)
 }
