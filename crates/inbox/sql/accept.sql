@@ -1,5 +1,5 @@
 -- Records events as processed by consumer $4, and returns the events that were not recorded before.
--- `accept` in ../src/lib.rs runs this, in step 2 of ../../brew-outbox/src/consumer/transaction.rs.
+-- ../src/accept.rs runs this, in step 2 of ../../brew-outbox/src/consumer/transaction.rs.
 -- The arrays $1 to $3 hold the outbox ids, sources and event ids. The caller sorts the events, because inserting them
 -- in sorted order prevents deadlocks between batches.
 -- Duplicates cannot be detected while the primary key is missing, for example during pg_restore. ON CONFLICT names that

@@ -2,7 +2,6 @@
 -- and next offsets ($5). Returns each partition's old offset, in the order of the arrays.
 -- The upsert itself returns the old offset, which avoids a separate read. At the serializable isolation level, such a
 -- read would cause serialization failures between the members of a consumer group.
--- `to_jsonb` lets the statement run before migration 0009 has added the topic's id.
 with steps as (
     select * from unnest($3::text[], $4::integer[], $5::bigint[])
                   with ordinality as steps (topic, partition, next, number)),
@@ -11,8 +10,7 @@ advanced as (
     select $1::text, $2::text, topic, partition, next from steps
         on conflict on constraint inbox_offsets_pkey
         do update set previous_offset = o.next_offset, next_offset = excluded.next_offset
-    returning topic, partition, previous_offset as stored, to_jsonb(o) as columns)
-select stored, (columns ->> 'topic_id')::uuid as topic_id, columns ? 'topic_id' as can_store_topic_id,
-       ((columns ->> 'generation')::timestamptz > 'epoch') is true as has_restarted
+    returning topic, partition, previous_offset as stored, topic_id, generation)
+select stored, topic_id, true as has_row, generation > 'epoch' as has_restarted
   from advanced join steps using (topic, partition)
  order by number

@@ -9,11 +9,9 @@ select exists (select from inbox_consumers where consumer = $1) as is_registered
        array(select format('%s/%s/%s', topic, partition, next_offset) from inbox_offsets
               where consumer = $1 and abs(date_part('epoch', now()) + previous_offset / 1e6) < 30
               order by topic, partition) as held_offsets,
-       -- This column is missing before migration 0010.
-       (select min(to_jsonb(o) ->> 'pruning_problem') from inbox_offsets o where consumer = $1) as pruning_problem,
-       -- These columns are missing before migration 0012.
-       (select stored ->> 'problem' from inbox_consumers c, to_jsonb(c) stored
-         where consumer = $1 and (stored ->> 'problem_at')::timestamptz > now() - interval '1 minute') as receiver_problem,
+       (select min(pruning_problem) from inbox_offsets where consumer = $1) as pruning_problem,
+       (select problem from inbox_consumers
+         where consumer = $1 and problem_at > now() - interval '1 minute') as receiver_problem,
        (select count(distinct aggregate_id) from dead_letter_waits d
          where consumer = $1
            and not exists (select from inbox_waiting w

@@ -1,7 +1,5 @@
 -- Lists the watched consumers, or only $1. The caller inserts is_missing.sql at the named placeholder.
-select consumer, consumer_group, topics, id_header, ignored_types, delay_ms, problem,
-       -- This column is missing before migration 0012.
-       array(select jsonb_array_elements_text(to_jsonb(w) -> 'ignored_topics')) as ignored_topics,
+select consumer, consumer_group, topics, id_header, ignored_types, ignored_topics, delay_ms, problem,
        checked_until is not null as was_checked,
        problem is not null and exists (select from inbox_cursors c
                                         where c.consumer = w.consumer and next_offset < judged_from) as has_unread_start,

@@ -6,7 +6,9 @@ use database::TracedStatement;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement};
 use uuid::Uuid;
 
-use crate::{Accepted, Arrival, Blocker, Error, Identity, blocked, encoding::Escapes, identity::EventKey};
+use crate::{
+    Accepted, Arrival, Blocker, Error, Identity, blocked, encoding::StoredTexts, identity::EventKey,
+};
 
 /// Records the events of `batch` as processed by `consumer`, and returns one result per event, in the same order.
 ///
@@ -25,16 +27,16 @@ pub async fn accept(
     identity: Identity,
     batch: &[Arrival<'_>],
 ) -> Result<Vec<Accepted>, Error> {
-    let mut texts = Vec::new();
+    let mut given = Vec::new();
     for arrival in batch {
-        texts.push(arrival.envelope.source.as_str());
-        texts.extend(arrival.first_place.map(|_| arrival.envelope.aggregate_id.as_str()));
+        given.push(arrival.envelope.source.as_str());
+        given.extend(arrival.first_place.map(|_| arrival.envelope.aggregate_id.as_str()));
     }
-    let escapes = Escapes::find(tx, texts).await.map_err(Error::Accept)?;
+    let texts = StoredTexts::read(tx, given).await.map_err(Error::Accept)?;
 
-    let blockers = blocked::find_blockers(tx, consumer, batch, &escapes).await.map_err(Error::Waits)?;
+    let blockers = blocked::find_blockers(tx, consumer, batch, &texts).await.map_err(Error::Waits)?;
     let unblocked = batch.iter().zip(&blockers).filter(|(_, blocker)| blocker.is_none());
-    let keys = Vec::from_iter(unblocked.map(|(arrival, _)| identity.stored_keys(arrival.envelope, &escapes)));
+    let keys = Vec::from_iter(unblocked.map(|(arrival, _)| identity.stored_keys(arrival.envelope, &texts)));
     let sorted = keys.iter().flatten().cloned().collect();
     let inserted = insert(tx, consumer, sorted).await.map_err(Error::Accept)?;
 
@@ -44,7 +46,7 @@ pub async fn accept(
     let outcome = |(arrival, blocker): (&Arrival<'_>, Option<Blocker>)| match blocker {
         Some(blocker) => Accepted::Waits(blocker),
         // `insert` returns true only once per key, so a second copy of the event in this batch counts as a duplicate.
-        None if known.insert(identity.key(arrival.envelope, &escapes)) => Accepted::New,
+        None if known.insert(identity.key(arrival.envelope, &texts)) => Accepted::New,
         None => Accepted::Known,
     };
     Ok(batch.iter().zip(blockers).map(outcome).collect())

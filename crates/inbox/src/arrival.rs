@@ -11,6 +11,9 @@ pub struct Arrival<'a> {
     pub envelope: &'a Envelope,
     /// The position at which the record was first published. If it is `None`, dead letters never block the event.
     pub first_place: Option<&'a Place>,
+    /// The position that the record's first redrive has named, in the topic and partition of `first_place`. The two
+    /// can differ after the topic was recreated.
+    pub redriven_from: Option<&'a Place>,
 }
 
 impl<'a> Arrival<'a> {
@@ -18,7 +21,7 @@ impl<'a> Arrival<'a> {
     /// of the same aggregate blocks the event.
     #[must_use]
     pub fn new(envelope: &'a Envelope, first_place: &'a Place, can_be_blocked: bool) -> Self {
-        Self { envelope, first_place: can_be_blocked.then_some(first_place) }
+        Self { envelope, first_place: can_be_blocked.then_some(first_place), redriven_from: None }
     }
 }
 

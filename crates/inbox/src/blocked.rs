@@ -11,11 +11,7 @@ use std::collections::BTreeMap;
 use events::Place;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, Value};
 
-use crate::{
-    Arrival, Blocker, Error,
-    encoding::{Escapes, escape_text},
-    holds::original_offset,
-};
+use crate::{Arrival, Blocker, encoding::StoredTexts, holds::original_offset};
 
 /// A topic and an aggregate id.
 type AggregateKey = (String, String);
@@ -31,17 +27,20 @@ pub(crate) async fn find_blockers(
     tx: &DatabaseTransaction,
     consumer: &str,
     batch: &[Arrival<'_>],
-    escapes: &Escapes,
+    texts: &StoredTexts,
 ) -> Result<Vec<Option<Blocker>>, DbErr> {
     let mut blockers: Vec<Option<Blocker>> = vec![None; batch.len()];
-    let mut aggregates = lock_dead_letters(tx, consumer, batch, escapes).await?;
+    let mut aggregates = lock_dead_letters(tx, consumer, batch, texts).await?;
     if aggregates.is_empty() {
         return Ok(blockers);
     }
+
+    // The loop removes holds, but a second copy of a record must get the same position as the first.
+    let old_holds = Vec::from_iter(batch.iter().map(|arrival| find_old_hold(arrival, &aggregates, texts)));
     let (mut blocked, mut unblocked) = (WaitRows::default(), WaitRows::default());
-    for (arrival, blocker) in batch.iter().zip(&mut blockers) {
-        let Some(place) = arrival.first_place else { continue };
-        let aggregate = &escapes.stored(&arrival.envelope.aggregate_id);
+    for ((arrival, old_hold), blocker) in batch.iter().zip(&old_holds).zip(&mut blockers) {
+        let Some(place) = old_hold.as_ref().or(arrival.first_place) else { continue };
+        let aggregate = &texts.of(&arrival.envelope.aggregate_id);
         let key = (place.topic.clone(), aggregate.clone());
         let Some(dead_letters) = aggregates.get_mut(&key) else { continue };
         let position = (place.partition, place.offset);
@@ -71,34 +70,22 @@ pub(crate) async fn find_blockers(
     Ok(blockers)
 }
 
-/// Records that `consumer` dead-lettered the record whose original position is `first_place`.
-///
-/// Later records of `aggregate_id` are blocked until this record is applied or [discarded](crate::record_decision).
-/// A repeated call changes nothing. A record without an aggregate id blocks nothing.
-///
-/// # Errors
-/// Returns an error if the insert fails. In a transaction, it also fails if the database's encoding cannot hold
-/// `aggregate_id`. Otherwise such an id is escaped.
-pub async fn record_dead_letter(
-    db: &impl ConnectionTrait,
-    consumer: &str,
-    aggregate_id: Option<&str>,
-    first_place: &Place,
-    outbox_id: Option<i64>,
-) -> Result<(), Error> {
-    let Some(aggregate_id) = aggregate_id else { return Ok(()) };
-    let row = |aggregate: &str| {
-        let mut rows = WaitRows::default();
-        rows.push(first_place, aggregate, outbox_id);
-        rows
-    };
+/// Returns the position of a redriven record's own old hold, which then replaces the record's original position.
+/// `record_dead_letter.sql` has the same rule. An outbox id of 0 is unknown.
+fn find_old_hold(
+    arrival: &Arrival<'_>,
+    aggregates: &BTreeMap<AggregateKey, DeadLetters>,
+    texts: &StoredTexts,
+) -> Option<Place> {
+    let from = arrival.first_place.and(arrival.redriven_from)?;
+    let outbox_id = arrival.envelope.outbox_id.0;
+    let dead_letters = aggregates.get(&(from.topic.clone(), texts.of(&arrival.envelope.aggregate_id)))?;
 
-    match row(aggregate_id).insert(db, consumer).await {
-        Err(error) if database::failure(&error) == database::Failure::Data => {
-            row(&escape_text(aggregate_id)).insert(db, consumer).await.map_err(Error::Waits)
-        }
-        inserted => inserted.map_err(Error::Waits),
-    }
+    let mut old_holds = dead_letters.range((from.partition, i64::MIN)..(from.partition, 0));
+    let ((_, offset), _) = old_holds.find(|((_, offset), held_id)| {
+        original_offset(*offset) == from.offset && held_id.is_none_or(|id| outbox_id == 0 || id == outbox_id)
+    })?;
+    Some(Place { offset: *offset, ..from.clone() })
 }
 
 /// Locks the `dead_letter_waits` rows of the aggregates in `batch`, and returns them grouped by aggregate.
@@ -106,13 +93,13 @@ async fn lock_dead_letters(
     tx: &DatabaseTransaction,
     consumer: &str,
     batch: &[Arrival<'_>],
-    escapes: &Escapes,
+    texts: &StoredTexts,
 ) -> Result<BTreeMap<AggregateKey, DeadLetters>, DbErr> {
     let mut found: BTreeMap<AggregateKey, DeadLetters> = BTreeMap::new();
     let (topics, aggregates): (Vec<String>, Vec<String>) = batch
         .iter()
         .filter_map(|arrival| {
-            Some((arrival.first_place?.topic.clone(), escapes.stored(&arrival.envelope.aggregate_id)))
+            Some((arrival.first_place?.topic.clone(), texts.of(&arrival.envelope.aggregate_id)))
         })
         .unzip();
     if topics.is_empty() {

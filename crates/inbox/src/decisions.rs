@@ -1,13 +1,11 @@
 //! Lets an operator query dead letters, and redrive or discard them. Each decision is recorded with its author and
 //! reason.
 
-use std::collections::BTreeSet;
-
 use database::Decider;
 use events::{Envelope, Place};
 use tokio_postgres::{Client, Row};
 
-use crate::{Error, encoding::stored_text, holds::SHIFT};
+use crate::{Error, holds::SHIFT};
 
 /// An operator's decision about a dead letter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,25 +40,6 @@ pub struct DeadLetter<'a> {
     pub event: Option<&'a Envelope>,
 }
 
-/// Returns the redriven or discarded dead letters of the dead-letter topic `topic`. Each result has two positions:
-/// where the dead letter is in `topic` ([`DeadLetter::place`]), and where the consumer read the failed record
-/// ([`DeadLetter::origin`]).
-///
-/// # Errors
-/// Returns an error if the query fails.
-pub async fn decided_dead_letters(client: &Client, topic: &str) -> Result<BTreeSet<(Place, Place)>, Error> {
-    let sql = "select partition, record_offset, origin from dead_letter_decisions where topic = $1";
-    let mut found = BTreeSet::new();
-    for row in client.query(sql, &[&topic]).await? {
-        let origin: &str = row.try_get("origin")?;
-        // Skip a row whose `origin` does not parse. Brew writes only valid positions, so such a row cannot refer to a
-        // dead letter.
-        let Ok(origin) = origin.parse() else { continue };
-        found.insert((position(topic, &row)?, origin));
-    }
-    Ok(found)
-}
-
 /// Records that an operator redrove or discarded a dead letter of `consumer`.
 ///
 /// Record a redrive only after Kafka has acknowledged the republished record. If the process crashes between the ack
@@ -79,10 +58,8 @@ pub async fn record_decision(
     dead_letter: DeadLetter<'_>,
     decider: Decider<'_>,
 ) -> Result<(), Error> {
-    let source = dead_letter.event.map_or("", |event| event.source.as_str());
-    let source = stored_text(client, source).await?;
-    let aggregate = dead_letter.event.map_or("", |event| event.aggregate_id.as_str());
-    let aggregate = stored_text(client, aggregate).await?;
+    let source = dead_letter.event.map_or("", |event| &event.source).as_bytes();
+    let aggregate = dead_letter.event.map_or("", |event| &event.aggregate_id).as_bytes();
 
     let tx = database::session::begin(client).await?;
     if action == Action::Discard {
@@ -95,7 +72,7 @@ pub async fn record_decision(
             tx.execute(discard, &[&event.outbox_id.0, &source, &event.event_id.0, &consumer]).await?;
         }
     }
-    // `now()` equals the `processed_at` of a discarded event's inbox row. Find matches the two rows by that time.
+    // `now()` equals the `processed_at` of a discarded event's inbox row. `outbox find` matches the rows by that time.
     let sql = "insert into dead_letter_decisions
                    (at, action, topic, partition, record_offset, origin, by_whom, why)
                values (now(), $1, $2, $3, $4, $5, $6, $7)";
@@ -135,16 +112,14 @@ pub async fn blocking_positions(
     aggregate_id: &str,
 ) -> Result<Vec<Place>, Error> {
     let sql = "select partition, record_offset from dead_letter_waits
-                where consumer = $1 and topic = $2 and aggregate_id = $3
+                where consumer = $1 and topic = $2 and aggregate_id = inbox_text($3)
                 order by partition, record_offset";
-    let aggregate_id = stored_text(client, aggregate_id).await?;
-    let rows = client.query(sql, &[&consumer, &topic, &aggregate_id]).await?;
-    rows.iter().map(|row| position(topic, row)).collect()
-}
-
-fn position(topic: &str, row: &Row) -> Result<Place, Error> {
-    let (partition, offset) = (row.try_get("partition")?, row.try_get("record_offset")?);
-    Ok(Place { topic: topic.to_owned(), partition, offset })
+    let rows = client.query(sql, &[&consumer, &topic, &aggregate_id.as_bytes()]).await?;
+    let position = |row: &Row| {
+        let (partition, offset) = (row.try_get("partition")?, row.try_get("record_offset")?);
+        Ok(Place { topic: topic.to_owned(), partition, offset })
+    };
+    rows.iter().map(position).collect()
 }
 
 /// Stops the record at `first_place` from blocking its aggregate, and records the decision. Use it when Kafka's

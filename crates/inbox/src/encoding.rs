@@ -1,17 +1,14 @@
-//! Escapes text that the database's encoding cannot hold. The result equals that of the SQL function `inbox_text`,
-//! which an inbox lacks before migration 0009.
+//! The SQL function `inbox_text` escapes text that the database's encoding cannot hold. A query calls it itself, unless
+//! Rust code must compare stored text.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, Value};
-use tokio_postgres::{Client, error::SqlState, types::Type};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 
 /// Escaped text must fit into an index entry.
 const MAX_ESCAPED_BYTES: usize = 1500;
-/// Fails if Postgres cannot convert the parameter to the database's encoding.
-const PROBE: &str = "select $1::text is null";
 
-/// The stored form of `text` in a database that cannot hold it.
+/// Returns what `inbox_text` gives in a database that cannot hold `text`.
 #[must_use]
 pub fn escape_text(text: &str) -> String {
     let escape = |byte: u8| match byte {
@@ -24,57 +21,31 @@ pub fn escape_text(text: &str) -> String {
     escaped
 }
 
-/// Returns the stored form of `text`. Call it outside a transaction, which a failed probe would abort.
-pub(crate) async fn stored_text(client: &Client, text: &str) -> Result<String, tokio_postgres::Error> {
-    if text.is_ascii() {
-        return Ok(text.to_owned());
-    }
+/// The stored forms of one batch's texts that are not ASCII.
+pub(crate) struct StoredTexts(BTreeMap<String, String>);
 
-    match client.query_typed(PROBE, &[(&text, Type::TEXT)]).await {
-        Err(error) if error.code() == Some(&SqlState::UNTRANSLATABLE_CHARACTER) => Ok(escape_text(text)),
-        result => result.map(|_| text.to_owned()),
-    }
-}
-
-/// The texts of one batch that need escaping.
-pub(crate) struct Escapes(BTreeSet<String>);
-
-impl Escapes {
+impl StoredTexts {
     /// Runs no statement if `texts` are ASCII.
-    pub(crate) async fn find(tx: &DatabaseTransaction, mut texts: Vec<&str>) -> Result<Self, DbErr> {
-        let mut found = BTreeSet::new();
+    pub(crate) async fn read(db: &impl ConnectionTrait, mut texts: Vec<&str>) -> Result<Self, DbErr> {
+        let mut stored = BTreeMap::new();
         texts.retain(|text| !text.is_ascii());
-        if texts.is_empty() || can_hold(tx, &texts.join(" ")).await? {
-            return Ok(Self(found));
+        if texts.is_empty() {
+            return Ok(Self(stored));
         }
 
-        for text in BTreeSet::from_iter(texts) {
-            if !can_hold(tx, text).await? {
-                found.insert(text.to_owned());
-            }
+        let sql = "select inbox_text(utf8) as stored
+                     from unnest($1::bytea[]) with ordinality as given (utf8, number) order by number";
+        let bytes = Vec::from_iter(texts.iter().map(|text| text.as_bytes().to_vec()));
+        let rows = db
+            .query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, [bytes.into()]))
+            .await?;
+        for (text, row) in texts.into_iter().zip(rows) {
+            stored.insert(text.to_owned(), row.try_get("", "stored")?);
         }
-        Ok(Self(found))
+        Ok(Self(stored))
     }
 
-    pub(crate) fn stored(&self, text: &str) -> String {
-        if self.0.contains(text) { escape_text(text) } else { text.to_owned() }
+    pub(crate) fn of(&self, text: &str) -> String {
+        self.0.get(text).map_or(text, String::as_str).to_owned()
     }
-}
-
-async fn can_hold(tx: &DatabaseTransaction, text: &str) -> Result<bool, DbErr> {
-    tx.execute_unprepared("savepoint brew_probe").await?;
-    let probe = Statement::from_sql_and_values(DbBackend::Postgres, PROBE, [Value::from(text)]);
-    let is_converted = match tx.execute_raw(probe).await {
-        Ok(_) => true,
-        Err(error) if database::failure(&error) == database::Failure::Data => false,
-        Err(error) => return Err(error),
-    };
-
-    tx.execute_unprepared("rollback to brew_probe; release brew_probe").await?;
-    Ok(is_converted)
-}
-
-/// Returns the stored form of `text`, without aborting `tx`.
-pub async fn stored_text_in(tx: &DatabaseTransaction, text: &str) -> Result<String, DbErr> {
-    Ok(Escapes::find(tx, vec![text]).await?.stored(text))
 }

@@ -12,7 +12,7 @@ pub fn describe_gap(deleted: std::ops::Range<i64>) -> String {
 }
 
 /// Reports the offsets from `first` up to but excluding `end` as deleted, unless the stored offset has passed them.
-/// A partition without a stored offset has no gap. An inbox without migration 0009 gets only a log line.
+/// A partition without a stored offset has no gap.
 pub async fn record_gap(
     tx: &impl ConnectionTrait,
     consumer: &str,
@@ -20,35 +20,26 @@ pub async fn record_gap(
     first: &Place,
     end: i64,
 ) -> Result<(), DbErr> {
-    let statement = |sql: &str, gap: Option<String>| {
-        let values: [Value; 5] =
-            [consumer.into(), group.into(), first.topic.as_str().into(), first.partition.into(), end.into()];
-        Statement::from_sql_and_values(
-            DbBackend::Postgres,
-            sql,
-            values.into_iter().chain(gap.map(Value::from)),
-        )
-    };
-
-    let select = "select next_offset, to_jsonb(o) ? 'gap' as has_column from inbox_offsets o
+    let values: [Value; 5] =
+        [consumer.into(), group.into(), first.topic.as_str().into(), first.partition.into(), end.into()];
+    let select = "select next_offset from inbox_offsets
                    where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and next_offset < $5";
-    let Some(stored) = tx.query_one_raw(statement(select, None)).await? else { return Ok(()) };
+    let select = Statement::from_sql_and_values(DbBackend::Postgres, select, values.clone());
+    let Some(stored) = tx.query_one_raw(select).await? else { return Ok(()) };
+
     let start = first.offset.max(stored.try_get("", "next_offset")?);
     let gap = describe_gap(start..end);
     tracing::error!(topic = first.topic, partition = first.partition, "{gap}");
 
-    if stored.try_get("", "has_column")? {
-        let update = "update inbox_offsets set gap = left(concat_ws('; ', gap, $6::text), 1000), gap_end = $5
-                       where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and gap_end < $5";
-        tx.execute_raw(statement(update, Some(gap))).await?;
-    }
-    Ok(())
+    let update = "update inbox_offsets set gap = left(concat_ws('; ', gap, $6::text), 1000), gap_end = $5
+                   where (consumer, consumer_group, topic, partition) = ($1, $2, $3, $4) and gap_end < $5";
+    let values = values.into_iter().chain([gap.into()]);
+    tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, update, values)).await.map(drop)
 }
 
 /// Counts the partitions in which `consumer` has a gap that no operator has accepted.
 pub async fn count_gaps(db: &impl ConnectionTrait, consumer: &str) -> Result<usize, DbErr> {
-    // `to_jsonb` lets the query run before migration 0009 has added the column.
-    let sql = "select from inbox_offsets o where consumer = $1 and to_jsonb(o) ->> 'gap' is not null";
+    let sql = "select from inbox_offsets where consumer = $1 and gap is not null";
     let values: [Value; 1] = [consumer.into()];
     Ok(db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?.len())
 }

@@ -1,21 +1,50 @@
-//! Keeps a key held when its topic is recreated.
+//! A **hold** is a row of `dead_letter_waits`. It blocks the later records of a dead letter's aggregate.
 //!
-//! An **old hold** is a row of `dead_letter_waits` whose record was in the deleted topic. It must come before every
-//! record of the new topic, whose offsets start at 0 again. Each recreation therefore subtracts [`SHIFT`] from the
-//! offsets of the topic's holds. An old hold blocks its key in every partition, because their number may have changed.
+//! An **old hold** is one whose topic has since been deleted and created again. It must come before every record of
+//! the new topic, whose offsets start at 0 again. Each recreation therefore subtracts `SHIFT` from the offsets of the
+//! topic's holds. An old hold blocks its key in every partition, because their number may have changed.
 
 use std::collections::BTreeMap;
 
 use events::Place;
-use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DbBackend, DbErr, FromQueryResult, Statement, TransactionTrait,
-    Value,
-};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement, Value};
 
-use crate::encoding::{Escapes, escape_text};
+use crate::{Error, encoding::StoredTexts};
 
 /// Exceeds every real offset, and leaves room for 9,000 recreations.
 pub(crate) const SHIFT: i64 = 1_000_000_000_000_000;
+
+/// Records that `consumer` dead-lettered the record whose original position is `first_place`. `redriven_from` is the
+/// same as in [`Arrival`](crate::Arrival).
+///
+/// Later records of `aggregate_id` are blocked until this record is applied or [discarded](crate::decisions).
+/// A repeated call changes nothing. A record without an aggregate id blocks nothing.
+///
+/// # Errors
+/// Returns an error if the insert fails.
+pub async fn record_dead_letter(
+    db: &impl ConnectionTrait,
+    consumer: &str,
+    aggregate_id: Option<&str>,
+    first_place: &Place,
+    redriven_from: Option<&Place>,
+    outbox_id: Option<i64>,
+) -> Result<(), Error> {
+    let Some(aggregate_id) = aggregate_id else { return Ok(()) };
+    let values: [Value; 8] = [
+        consumer.into(),
+        first_place.topic.as_str().into(),
+        aggregate_id.as_bytes().into(),
+        first_place.partition.into(),
+        first_place.offset.into(),
+        outbox_id.into(),
+        redriven_from.map(|place| place.offset).into(),
+        SHIFT.into(),
+    ];
+    let sql = include_str!("../sql/record_dead_letter.sql");
+    let insert = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
+    db.execute_raw(insert).await.map(drop).map_err(Error::Waits)
+}
 
 /// The offset that a hold's record had in its own topic.
 #[must_use]
@@ -23,7 +52,7 @@ pub fn original_offset(stored: i64) -> i64 {
     stored.rem_euclid(SHIFT)
 }
 
-/// Makes old holds of all holds in `topic`.
+/// Turns all holds in `topic` into old holds.
 pub async fn make_holds_old(tx: &impl ConnectionTrait, consumer: &str, topic: &str) -> Result<(), DbErr> {
     // An update could move a row onto the key of one that it has not moved yet.
     let sql = "
@@ -33,44 +62,6 @@ pub async fn make_holds_old(tx: &impl ConnectionTrait, consumer: &str, topic: &s
           from moved order by record_offset";
     let values: [Value; 3] = [consumer.into(), topic.into(), SHIFT.into()];
     tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await.map(drop)
-}
-
-/// One consumer's old holds.
-#[derive(Default)]
-pub struct OldHolds(Vec<OldHold>);
-
-#[derive(FromQueryResult)]
-struct OldHold {
-    topic: String,
-    aggregate_id: String,
-    partition: i32,
-    record_offset: i64,
-    outbox_id: Option<i64>,
-}
-
-impl OldHolds {
-    /// Reads them from `dead_letter_waits`.
-    pub async fn read(db: &impl ConnectionTrait, consumer: &str) -> Result<Self, DbErr> {
-        let sql = "select topic, aggregate_id, partition, record_offset, outbox_id from dead_letter_waits
-                    where consumer = $1 and record_offset < 0 order by record_offset";
-        let values: [Value; 1] = [consumer.into()];
-        let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
-        OldHold::find_by_statement(statement).all(db).await.map(Self)
-    }
-
-    /// Returns the position of a redriven record's own old hold, which then stands for the record's original position.
-    /// An `outbox_id` of 0 is unknown.
-    #[must_use]
-    pub fn find(&self, redriven_from: &Place, aggregate: &str, outbox_id: i64) -> Option<Place> {
-        let hold = self.0.iter().find(|hold| {
-            original_offset(hold.record_offset) == redriven_from.offset
-                && hold.partition == redriven_from.partition
-                && hold.topic == redriven_from.topic
-                && (hold.aggregate_id == aggregate || hold.aggregate_id == escape_text(aggregate))
-                && hold.outbox_id.is_none_or(|held| outbox_id == 0 || held == outbox_id)
-        })?;
-        Some(Place { offset: hold.record_offset, ..redriven_from.clone() })
-    }
 }
 
 /// Whether this role may store ids, but lacks a privilege on `dead_letter_waits`. A role without any grant may be
@@ -94,13 +85,11 @@ pub async fn held_offsets(
     last: &Place,
     limit: i64,
 ) -> Result<BTreeMap<i64, String>, DbErr> {
-    let tx = db.begin().await?;
-    let texts: Vec<&str> = aggregates.iter().map(String::as_str).collect();
-    let escapes = Escapes::find(&tx, texts).await?;
-    let stored: Vec<String> = aggregates.iter().map(|aggregate| escapes.stored(aggregate)).collect();
+    let texts = StoredTexts::read(db, aggregates.iter().map(String::as_str).collect()).await?;
+    let stored: Vec<String> = aggregates.iter().map(|aggregate| texts.of(aggregate)).collect();
 
-    let sql =
-        "select record_offset, array_position($2::text[], aggregate_id) - 1 as index from dead_letter_waits
+    let sql = "select record_offset, array_position($2::text[], aggregate_id) - 1 as index
+                 from dead_letter_waits
                 where consumer = $1 and aggregate_id = any ($2::text[])
                   and topic = $3 and partition = $4 and record_offset between 0 and $5
                 order by record_offset limit $6";
@@ -112,8 +101,7 @@ pub async fn held_offsets(
         last.offset.into(),
         limit.into(),
     ];
-    let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
-    tx.commit().await?;
+    let rows = db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
 
     let mut held = BTreeMap::new();
     for row in rows {

@@ -8,7 +8,7 @@ use sea_orm::{
 };
 use uuid::Uuid;
 
-use crate::encoding::Escapes;
+use crate::encoding::StoredTexts;
 
 /// An outbox id, a source and an event id.
 pub(crate) type EventKey = (i64, String, Uuid);
@@ -25,16 +25,16 @@ pub enum Identity {
 
 impl Identity {
     /// The key that all copies of an event share.
-    pub(crate) fn key(self, envelope: &Envelope, escapes: &Escapes) -> EventKey {
+    pub(crate) fn key(self, envelope: &Envelope, texts: &StoredTexts) -> EventKey {
         match self {
             Self::EventId => (0, String::new(), envelope.event_id.0),
-            Self::OutboxRow => (envelope.outbox_id.0, escapes.stored(&envelope.source), envelope.event_id.0),
+            Self::OutboxRow => (envelope.outbox_id.0, texts.of(&envelope.source), envelope.event_id.0),
         }
     }
 
     /// The keys to store for one record, starting with [`Self::key`]. The two can be equal.
-    pub(crate) fn stored_keys(self, envelope: &Envelope, escapes: &Escapes) -> [EventKey; 2] {
-        [self, Self::OutboxRow].map(|identity| identity.key(envelope, escapes))
+    pub(crate) fn stored_keys(self, envelope: &Envelope, texts: &StoredTexts) -> [EventKey; 2] {
+        [self, Self::OutboxRow].map(|identity| identity.key(envelope, texts))
     }
 }
 

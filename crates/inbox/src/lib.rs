@@ -9,8 +9,10 @@
 //! discard or **redrive** it. A redrive publishes the record to its original topic again. A record's **original
 //! position** is the position at which it was first published, before any redrive.
 //!
-//! A consumer can let a dead letter **block** its aggregate, by calling [`record_dead_letter`]. The aggregate's later
-//! records are then dead-lettered too, until the blocking record is applied or discarded.
+//! A consumer can let a dead letter **block** its aggregate, by calling [`holds::record_dead_letter`]. The aggregate's
+//! later records are then dead-lettered too, until the blocking record is applied or discarded.
+//!
+//! Every query needs the current schema, so a program first checks [`Schema`].
 //!
 //! [`run_pruner`] deletes the ids of events that can no longer be redelivered.
 //!
@@ -20,7 +22,6 @@
 mod accept;
 mod arrival;
 mod blocked;
-mod compat;
 pub mod decisions;
 mod encoding;
 mod error;
@@ -34,6 +35,7 @@ pub mod offsets;
 mod prune;
 mod pruning_problem;
 pub mod reasons;
+mod schema;
 mod session;
 pub mod stamps;
 pub mod status;
@@ -42,7 +44,6 @@ pub mod watches;
 
 pub use accept::accept;
 pub use arrival::{Accepted, Arrival, Blocker};
-pub use blocked::record_dead_letter;
 pub use encoding::escape_text;
 pub use error::Error;
 pub use event_id::{envelope_by_event_id, event_uuid, id_in};
@@ -51,4 +52,5 @@ pub use incarnation::INCARNATION;
 pub use migrations::migrations;
 pub use prune::{Options, check_retention, prune, run_pruner};
 pub use pruning_problem::TOPIC_RETENTION_FIX;
+pub use schema::Schema;
 pub use session::{Parameters, Session, Statements};

@@ -7,14 +7,13 @@ use uuid::Uuid;
 
 const RECREATED_GAP: &str = "the topic was recreated, so the unread records of the old one are lost";
 
-/// Whether `inbox_offsets` exists and this role may use it. The table is missing from an inbox created by version
-/// 1.0.0.
+/// Whether this role may use `inbox_offsets`.
 ///
 /// # Errors
 /// Returns an error if the query fails.
 pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
     let sql = "select from unnest('{select, insert, update}'::text[]) privilege
-               having bool_and(has_table_privilege(to_regclass('inbox_offsets'), privilege))";
+               having bool_and(has_table_privilege('inbox_offsets', privilege))";
     Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
 }
 
@@ -24,7 +23,7 @@ pub struct StoredOffset {
     /// 0 if the partition had no row.
     stored: i64,
     topic_id: Option<Uuid>,
-    can_store_topic_id: bool,
+    has_row: bool,
     has_restarted: bool,
 }
 
@@ -44,7 +43,7 @@ impl StoredOffset {
     /// Whether the row needs [`store_topic_id`].
     #[must_use]
     pub fn lacks(&self, topic_id: u128) -> bool {
-        self.can_store_topic_id && self.topic_id != Some(Uuid::from_u128(topic_id))
+        self.has_row && self.topic_id != Some(Uuid::from_u128(topic_id))
     }
 
     fn is_of_other_topic(&self, topic_id: Option<u128>) -> bool {

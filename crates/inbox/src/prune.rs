@@ -3,7 +3,7 @@
 //! A row must outlive every copy of its event, or a late duplicate would be applied again. The **retention check**
 //! therefore requires the inbox's retention to exceed each topic's retention plus `longest_replay_ms`.
 
-use std::{collections::BTreeMap, future::Future, num::NonZeroU64, time::Duration};
+use std::{collections::BTreeMap, num::NonZeroU64, time::Duration};
 
 use sea_orm::{DatabaseConnection, DbErr, RuntimeErr, sqlx};
 use serde::Deserialize;
@@ -18,9 +18,8 @@ use crate::{
 /// retention. The wait never exceeds `prune_every_ms`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A Rust consumer has no waiting events, so its inbox may lack their table.
-const CAN_READ_WAITING: &str =
-    "select has_column_privilege(to_regclass('inbox_waiting'), 'event_id', 'select') is true";
+/// A Rust consumer has no waiting events, so its role needs no grant on their table.
+const CAN_READ_WAITING: &str = "select has_column_privilege('inbox_waiting', 'event_id', 'select')";
 const IS_NOT_WAITING: &str =
     "not exists (select from inbox_waiting w where w.event_id = o.event_id and (w.consumer = $1) is true)";
 
@@ -102,7 +101,7 @@ pub async fn run_pruner<F, E>(
 ) -> Result<(), Error>
 where
     F: Future<Output = Result<BTreeMap<String, Option<u64>>, E>>,
-    E: std::error::Error,
+    E: std::error::Error + 'static,
 {
     let interval = Duration::from_millis(options.prune_every_ms.get());
     let mut pause = interval.min(RETRY_INTERVAL);

@@ -2,7 +2,7 @@
 
 use opentelemetry::KeyValue;
 use sea_orm::{DatabaseConnection, DbErr, RuntimeErr, sqlx};
-use telemetry::{catalogue, metrics};
+use telemetry::{Reason, catalogue, metrics};
 
 /// This does not advise a shorter topic retention, because that can delete unread records.
 pub const TOPIC_RETENTION_FIX: &str = "raise inbox.retention_ms, or set it to 0 to keep the ids forever";
@@ -47,13 +47,12 @@ impl Cause {
 
 pub(crate) struct Problem {
     cause: Cause,
-    text: String,
+    reason: Reason,
 }
 
 impl Problem {
-    pub(crate) fn new(cause: Cause, error: &impl std::error::Error) -> Self {
-        let reason = error.source().map_or(String::new(), |source| format!(": {}", telemetry::chain(source)));
-        Self { cause, text: format!("{error}{reason}; fix: {}", cause.fix()) }
+    pub(crate) fn new(cause: Cause, error: &(dyn std::error::Error + 'static)) -> Self {
+        Self { cause, reason: database::reason(error) }
     }
 }
 
@@ -65,18 +64,22 @@ pub(crate) async fn report(db: &DatabaseConnection, consumer: &str, problem: Opt
         metrics::gauge(&catalogue::CONSUMER_PRUNING).record(applies.into(), &labels);
     }
 
-    let text = problem.map(|problem| problem.text);
-    if let Some(error) = &text {
-        tracing::warn!(consumer, error, "the inbox is not pruned");
+    if let Some(Problem { cause, reason }) = &problem {
+        tracing::warn!(
+            consumer,
+            error = format!("{reason}; fix: {}", cause.fix()),
+            "the inbox is not pruned"
+        );
     }
 
+    let text = problem.map(|Problem { cause, reason }| format!("{}; fix: {}", reason.text(), cause.fix()));
     let store = async {
         let stored = store(db.get_postgres_connection_pool(), consumer, text).await;
         stored.map_err(|error| DbErr::Exec(RuntimeErr::SqlxError(error.into())))
     };
-    // The inbox may lack migration 0010, or the grant.
+    // The role may lack the grant on `inbox_offsets`.
     if let Err(error) = database::with_timeout(store).await {
-        tracing::debug!(consumer, %error, "failed to store the result of pruning");
+        tracing::debug!(consumer, error = %database::reason(&error), "failed to store the result of pruning");
     }
 }
 

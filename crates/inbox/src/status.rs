@@ -8,7 +8,7 @@ use tokio_postgres::Error;
 use crate::session::Session;
 
 /// A waiting event of this age is a problem. The alert `EventsAreWaiting` has the same limit.
-pub const OLD_AFTER: Duration = Duration::from_secs(300);
+const OLD_AFTER: Duration = Duration::from_secs(300);
 
 /// The result of [`consumer_status`].
 #[derive(Clone, Debug, Default, Serialize)]
@@ -86,14 +86,14 @@ impl ConsumerStatus {
         self.parked + if self.is_registered { self.keys_behind_dead_letters } else { 0 }
     }
 
-    /// Whether an event has waited for longer than [`OLD_AFTER`].
+    /// Whether an event has waited for over five minutes.
     #[must_use]
     pub fn has_old_event(&self) -> bool {
         self.oldest_age_ms > OLD_AFTER.as_millis() as i64
     }
 }
 
-/// Reads the consumer's state. The inbox must have the migration `inbox_0009`.
+/// Reads the consumer's state.
 pub async fn consumer_status(session: Session<'_>) -> Result<ConsumerStatus, Error> {
     let row = &session.query(include_str!("../sql/status.sql"), &[]).await?[0];
     let Backlogs { partitions: backlog, oldest_age_ms } = backlogs(session).await?;

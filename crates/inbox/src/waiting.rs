@@ -15,7 +15,7 @@ pub const IS_HELD: &str = include_str!("../sql/waiting/is_held.sql");
 static PROMOTE: LazyLock<String> =
     LazyLock::new(|| include_str!("../sql/waiting/promote.sql").replace(":is_held", IS_HELD));
 
-/// A Kafka record's exact bytes. `None` stands for null.
+/// A Kafka record's exact bytes. `None` means null.
 #[derive(Debug, Clone, Default)]
 pub struct RawRecord<'a> {
     /// The record's key.

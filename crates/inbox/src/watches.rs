@@ -59,7 +59,7 @@ pub struct Watch {
     pub registration: Registration,
     /// The number of skipped events that are neither applied nor discarded.
     pub missing: usize,
-    /// Describes the records that could not be judged, until an operator accepts them.
+    /// Describes the records that could not be checked, until an operator accepts them.
     pub gaps: Vec<String>,
     /// Whether the check waits for records from before the registration, which the group may never read.
     pub has_unread_start: bool,
@@ -120,10 +120,7 @@ impl Watch {
     }
 
     fn read(row: &Row) -> Result<Self, Error> {
-        let duration = |column| {
-            let seconds: Option<f64> = row.try_get(column)?;
-            Ok::<_, Error>(Duration::try_from_secs_f64(seconds.unwrap_or_default()).unwrap_or_default())
-        };
+        let age_seconds: Option<f64> = row.try_get("age_seconds")?;
         let registration = Registration {
             consumer: row.try_get("consumer")?,
             group: row.try_get("consumer_group")?,
@@ -141,7 +138,7 @@ impl Watch {
             has_unread_start: row.try_get("has_unread_start")?,
             problem: row.try_get("problem")?,
             was_checked: row.try_get("was_checked")?,
-            age: duration("age_seconds")?,
+            age: Duration::try_from_secs_f64(age_seconds.unwrap_or_default()).unwrap_or_default(),
         })
     }
 }
@@ -165,7 +162,7 @@ impl std::fmt::Display for MissingEvent {
     }
 }
 
-/// Returns no watch before the migration `inbox_0011`, or if this role may not read its tables.
+/// Returns no watch if the database has no inbox, or if this role may not read the tables.
 pub async fn all(client: &Client) -> Result<Vec<Watch>, Error> {
     select(client, None).await
 }

@@ -1,10 +1,13 @@
 //! Tests that a blocked aggregate's records are applied in their original order, whatever order they arrive in. A dead
 //! letter blocks the later records of its aggregate. To *redrive* a dead letter is to publish it again.
 
+use database::Decider;
 use events::{Envelope, Place};
 use inbox::{
-    Accepted, Action, Arrival, DeadLetter, Decider, blocked_aggregates, decided_dead_letters, migrations,
-    record_dead_letter, record_decision,
+    Accepted, Arrival,
+    decisions::{Action, DeadLetter, blocked_aggregates, record_decision},
+    holds::{make_holds_old, record_dead_letter},
+    migrations,
 };
 use sea_orm::{DatabaseConnection, TransactionTrait};
 use testkit::TestDatabase;
@@ -26,7 +29,7 @@ async fn deliver(pool: &DatabaseConnection, offsets: &[i64]) -> Vec<String> {
         .map(|offset| (envelope(*offset, "a", offset.unsigned_abs().into()), place(*offset)))
         .collect();
     let batch: Vec<Arrival<'_>> =
-        events.iter().map(|(envelope, place)| Arrival { envelope, first_place: Some(place) }).collect();
+        events.iter().map(|(envelope, place)| Arrival::new(envelope, place, true)).collect();
     let tx = pool.begin().await.unwrap();
     let accepted = inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap();
     tx.commit().await.unwrap();
@@ -39,7 +42,7 @@ async fn deliver(pool: &DatabaseConnection, offsets: &[i64]) -> Vec<String> {
 }
 
 async fn block_at(pool: &DatabaseConnection, offset: i64) {
-    record_dead_letter(pool, CONSUMER, Some("order-1"), &place(offset), Some(offset)).await.unwrap();
+    record_dead_letter(pool, CONSUMER, Some("order-1"), &place(offset), None, Some(offset)).await.unwrap();
 }
 
 async fn open() -> (TestDatabase, DatabaseConnection) {
@@ -84,7 +87,7 @@ async fn aggregate_stays_blocked_if_the_consumer_rolls_back_a_redriven_record() 
     block_at(&pool, 5).await;
     let (event, first) = (envelope(5, "a", 5), place(5));
     let tx = pool.begin().await.unwrap();
-    let batch = [Arrival { envelope: &event, first_place: Some(&first) }];
+    let batch = [Arrival::new(&event, &first, true)];
     assert_eq!(
         inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap(),
         [Accepted::New]
@@ -103,9 +106,9 @@ async fn dead_letter_does_not_block_unrelated_records() {
     let (one, two) = (envelope(7, "a", 7), envelope(8, "a", 8));
     let first = place(6);
     let batch = [
-        Arrival { envelope: &other, first_place: Some(&first) },
-        Arrival { envelope: &one, first_place: Some(&elsewhere[0]) },
-        Arrival { envelope: &two, first_place: Some(&elsewhere[1]) },
+        Arrival::new(&other, &first, true),
+        Arrival::new(&one, &elsewhere[0], true),
+        Arrival::new(&two, &elsewhere[1], true),
     ];
     let tx = pool.begin().await.unwrap();
     assert_eq!(
@@ -115,9 +118,9 @@ async fn dead_letter_does_not_block_unrelated_records() {
     // Another consumer in the same database is not blocked. Neither is a consumer that has blocking turned off.
     let event = envelope(9, "a", 9);
     let later = place(9);
-    let batch = [Arrival { envelope: &event, first_place: Some(&later) }];
+    let batch = [Arrival::new(&event, &later, true)];
     assert_eq!(inbox::accept(&tx, "d", inbox::Identity::OutboxRow, &batch).await.unwrap(), [Accepted::New]);
-    let batch = [Arrival { envelope: &event, first_place: None }];
+    let batch = [Arrival { envelope: &event, first_place: None, redriven_from: None }];
     assert_eq!(
         inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap(),
         [Accepted::New]
@@ -142,7 +145,6 @@ async fn aggregate_is_unblocked_when_its_dead_letter_is_discarded() {
     record_decision(&mut client, CONSUMER, Action::Redrive, dead_letter, decider).await.unwrap();
     assert_eq!(deliver(&pool, &[7]).await, ["5"], "recording a redrive does not unblock the aggregate");
     record_decision(&mut client, CONSUMER, Action::Discard, dead_letter, decider).await.unwrap();
-    assert_eq!(decided_dead_letters(&client, "orders.c.dlq").await.unwrap(), [(position, first)].into());
     assert_eq!(deliver(&pool, &[6, 7, 8]).await, ["+", "+", "+"]);
     assert_eq!(
         deliver(&pool, &[5]).await,
@@ -151,4 +153,26 @@ async fn aggregate_is_unblocked_when_its_dead_letter_is_discarded() {
     );
     let recorded = "select count(*) from dead_letter_decisions where by_whom = 'ada' and why like 'never%'";
     assert_eq!(database.number(recorded).await, 2);
+}
+
+/// The record was at offset 5 of the deleted topic, and its redriven copy is at offset 2 of the new one.
+#[tokio::test]
+async fn record_that_is_redriven_into_a_recreated_topic_takes_its_old_hold() {
+    let (database, pool) = open().await;
+    block_at(&pool, 5).await;
+    block_at(&pool, 6).await;
+    make_holds_old(&pool, CONSUMER, TOPIC).await.unwrap();
+    let holds = "select count(*) from dead_letter_waits";
+    let (event, current, old) = (envelope(5, "a", 5), place(2), place(5));
+
+    record_dead_letter(&pool, CONSUMER, Some("order-1"), &current, Some(&old), Some(5)).await.unwrap();
+    assert_eq!(database.number(holds).await, 2);
+
+    let copy = Arrival { redriven_from: Some(&old), ..Arrival::new(&event, &current, true) };
+    let tx = pool.begin().await.unwrap();
+    let accepted = inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &[copy; 2]).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(accepted, [Accepted::New, Accepted::Known]);
+    assert_eq!(database.number(holds).await, 1);
+    assert_eq!(deliver(&pool, &[3]).await, ["6"]);
 }

@@ -8,7 +8,7 @@ mod sql;
 use std::collections::BTreeMap;
 
 use events::{Envelope, EventId, OutboxId};
-use inbox::{Accepted, Arrival, migrations};
+use inbox::{Accepted, Arrival, Schema, migrations};
 use sea_orm::{DatabaseTransaction, TransactionTrait};
 use uuid::Uuid;
 
@@ -26,7 +26,7 @@ fn envelope(id: i64, source: &str, event: u128) -> Envelope {
 /// Accepts `batch`, and returns for each event whether it is new.
 async fn accept(tx: &DatabaseTransaction, consumer: &str, batch: &[&Envelope]) -> Vec<bool> {
     let arrivals: Vec<Arrival<'_>> =
-        batch.iter().map(|envelope| Arrival { envelope, first_place: None }).collect();
+        batch.iter().map(|envelope| Arrival { envelope, first_place: None, redriven_from: None }).collect();
     let accepted = inbox::accept(tx, consumer, inbox::Identity::OutboxRow, &arrivals).await.unwrap();
     accepted.iter().map(|outcome| *outcome == Accepted::New).collect()
 }
@@ -84,4 +84,22 @@ async fn concurrent_batches_with_the_same_events_in_opposite_order_do_not_deadlo
     };
     let (one, two) = tokio::join!(count_new(&forward), count_new(&backward));
     assert_eq!(one + two, 200);
+}
+
+/// This fails after a new migration until sql/schema.sql tests for it.
+#[tokio::test]
+async fn schema_is_current_only_with_every_migration() {
+    let all = migrations();
+    let database = testkit::database_without_template(Vec::new()).await;
+    let (pool, client) = (database.pool().await, database.client().await);
+    for count in 0..=all.len() {
+        database::migrate(&pool, all[..count].to_vec()).await.unwrap();
+        let expected = match count {
+            0 => Schema::Missing,
+            _ if count < all.len() => Schema::Outdated,
+            _ => Schema::Current,
+        };
+        assert_eq!(Schema::read(&client).await.unwrap(), expected, "after {count} migrations");
+        assert_eq!(Schema::read_on_pool(&pool).await.unwrap(), expected, "after {count} migrations");
+    }
 }

@@ -8,9 +8,7 @@ use std::{
 };
 
 use inbox::{
-    Error, Options, check_retention,
-    internal::{Session, consumer_status},
-    migrations, prune, run_pruner,
+    Error, Options, Session, check_retention, migrations, prune, run_pruner, status::consumer_status,
 };
 use sea_orm::TransactionTrait;
 use testkit::TestDatabase;
