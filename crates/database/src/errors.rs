@@ -16,8 +16,7 @@ const UNRELATED_CLASSES: &str = "00 01 02 03 08 09 0A 0B 0F 0L 0P 0Z 10 20 24 25
 ///
 /// Class 54 is not `Failure::Data`. It reports a value that is too long for an index, but also a server that refuses
 /// all writes before a wraparound of transaction ids.
-#[must_use]
-pub fn is_event_error(error: &DbErr) -> bool {
+fn is_event_error(error: &DbErr) -> bool {
     match error {
         DbErr::RecordNotFound(_) | DbErr::RecordNotInserted | DbErr::RecordNotUpdated => true,
         DbErr::TryIntoErr { .. } | DbErr::Type(_) | DbErr::Json(_) => true,

@@ -29,7 +29,7 @@ pub use failure::{Failure, failure};
 pub use gate::{Gate, Permit};
 pub use gauge::poll_gauge;
 pub use incarnation::with_incarnation;
-pub use migrate::{Migration, await_schema, migrate, migrate_at, revert};
+pub use migrate::{Migration, await_schema, migrate, migrate_at, missing_migrations, revert};
 pub use options::Options;
 pub use pool::{close, connect, connect_for_lookups, pinger};
 pub use reason::reason;

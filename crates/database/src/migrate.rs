@@ -108,7 +108,7 @@ async fn migrate_once(
 ) -> Result<(), DbErr> {
     let tx = session::begin_on_pool(db).await?;
     tx.execute_unprepared(LOCK).await?;
-    let missing = missing(&tx, &migrations).await?;
+    let missing = missing_migrations(&tx, &migrations).await?;
     migrations.retain(|migration| missing.contains(&migration.name));
     if !migrations.is_empty() {
         tx.execute_unprepared("set local lock_timeout = '2s'").await?;
@@ -160,7 +160,7 @@ async fn create_schema(
     let has_history = "
         select 1 from pg_class
          where relnamespace = to_regnamespace($1) and relname in ('seaql_migrations', 'outbox_migrations')";
-    if !exists(has_history).await? && missing(db, migrations).await?.len() < migrations.len() {
+    if !exists(has_history).await? && missing_migrations(db, migrations).await?.len() < migrations.len() {
         return Err(DbErr::Migration(format!(
             "the tables exist outside the schema {name}; remove `schema` from `database.url`"
         )));
@@ -182,7 +182,7 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
     let deadline = Instant::now() + MAX_WAIT;
     let mut last_logged = String::new();
     loop {
-        let why = match crate::with_timeout(missing(&db, migrations)).await {
+        let why = match crate::with_timeout(missing_migrations(&db, migrations)).await {
             Ok(missing) if missing.is_empty() => return Ok(db.close().await?),
             Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
             Err(error) => error.to_string(),
@@ -199,7 +199,13 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
 }
 
 /// Returns the names of the `migrations` that have not been applied.
-async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<Vec<&'static str>, DbErr> {
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn missing_migrations(
+    db: &impl ConnectionTrait,
+    migrations: &[Migration],
+) -> Result<Vec<&'static str>, DbErr> {
     let rows = |sql: String| db.query_all_raw(Statement::from_string(DbBackend::Postgres, sql));
     let mut applied = HashSet::new();
     // Read both history tables, because `outbox-publisher migrate` records its migrations in `outbox_migrations`.

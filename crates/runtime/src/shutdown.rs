@@ -19,7 +19,7 @@ const LOG_TIMEOUT: Duration = Duration::from_millis(50);
 
 static UNSAVED_WORK: AtomicUsize = AtomicUsize::new(0);
 
-/// Stands for work that no other process would retry. While a value exists, the forced exit of [`shutdown_within`] has
+/// Represents work that no other process would retry. While a value exists, the forced exit of [`shutdown_within`] has
 /// status 1.
 #[derive(Debug)]
 pub struct UnsavedWork(());
