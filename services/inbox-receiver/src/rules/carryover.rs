@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 use super::{
-    lanes::WINDOW,
+    key_queues::WINDOW,
     retry::{History, Schedule},
 };
 

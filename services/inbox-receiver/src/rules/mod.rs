@@ -15,7 +15,7 @@
 
 mod batch_size;
 mod carryover;
-mod lanes;
+mod key_queues;
 mod outage;
 pub(crate) mod position;
 #[cfg(test)]
@@ -40,13 +40,14 @@ use messaging::Ack;
 use crate::event::{Event, Partition};
 use batch_size::BatchSize;
 use carryover::{Carryover, Failed};
-pub(crate) use lanes::Size;
-use lanes::{Answered, LaneId, Lanes};
+pub(crate) use key_queues::Size;
+use key_queues::{Answered, Lanes};
 use outage::HandlerState;
 use retry::{Answer, Failure, MAX_OVERLOAD_DELAY, Outcome, Policy, Priority, Schedule, Verdict};
-use slots::{Slot, Slots};
+use slots::Slots;
 use starvation::Starvation;
 pub(crate) use work::{Changes, DeadLetter, Request, Run, Share, Standing, Tally, Ticket, Waiting};
+use work::{LaneId, Slot};
 
 const MAX_CHECKS: usize = 1_000;
 /// How long an id may take to appear after a 2xx. Some frameworks commit after they have responded.

@@ -10,22 +10,11 @@ use std::{
 
 use super::{
     Request, Ticket,
-    lanes::{Lane, LaneId, Lanes},
+    key_queues::{Lane, Lanes},
     retry::Priority,
+    work::{LaneId, Slot},
 };
 use crate::event::{Event, KeyHash};
-
-/// The share of the concurrency that a request uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Slot {
-    Ordinary,
-    /// Takes the newest retry among those with the fewest attempts, because a first retry usually succeeds.
-    Newest,
-    /// Takes the longest overdue retry of the highest priority.
-    Overdue,
-    /// Like `Overdue`, but takes no event that has timed out, because that may keep the slot for long.
-    Borrowed,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ByAge {

@@ -9,12 +9,10 @@ use std::{
 
 use uuid::Uuid;
 
-use super::{
-    lanes::LaneId,
-    retry::{History, Priority, Schedule},
-    slots::Slot,
-};
+use super::retry::{History, Priority, Schedule};
 use crate::event::{Event, Partition};
+
+pub(super) type LaneId = u64;
 
 /// Names a lane's first event while the caller works on it.
 pub(crate) struct Ticket {
@@ -31,6 +29,18 @@ pub(crate) enum Standing {
     Applied,
     /// The event has an unsettled predecessor, or it comes from Kafka and its position is stored already.
     Held,
+}
+
+/// The share of the concurrency that a request uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Slot {
+    Ordinary,
+    /// Takes the newest retry among those with the fewest attempts, because a first retry usually succeeds.
+    Newest,
+    /// Takes the longest overdue retry of the highest priority.
+    Overdue,
+    /// Like `Overdue`, but takes no event that has timed out, because that may keep the slot for long.
+    Borrowed,
 }
 
 pub(crate) struct Request {

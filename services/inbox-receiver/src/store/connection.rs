@@ -91,3 +91,8 @@ impl Connection {
         if is_same { Ok(()) } else { Err(Error::NewIncarnation) }
     }
 }
+
+/// Collects one array parameter of a query.
+pub(super) fn column<'a, T, C>(items: &'a [T], cell: impl Fn(&'a T) -> C) -> Vec<C> {
+    items.iter().map(cell).collect()
+}

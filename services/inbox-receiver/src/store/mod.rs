@@ -2,32 +2,27 @@
 //! sees all earlier changes.
 
 mod connection;
+mod jobs;
 mod usage;
 mod waiting;
 
-use std::{
-    collections::BTreeMap,
-    ops::Range,
-    sync::LazyLock,
-    time::{Duration, SystemTime},
-};
+use std::{sync::LazyLock, time::Duration};
 
 use inbox::internal::waiting::{delete, reconcile};
-use messaging::internal::PartitionLog;
 use tokio_postgres::{Row, types::Type};
 use uuid::Uuid;
 
 use crate::{
     event::Partition,
     rules::{
-        Changes, Run, Share, Size, Standing, Ticket,
+        Changes, Run, Share, Standing, Ticket,
         position::{self, Gap, Start, StoredOffset},
     },
     settings::Settings,
 };
-use connection::Connection;
+use connection::{Connection, column};
 pub(crate) use connection::{Error, expand};
-pub(crate) use usage::Limited;
+pub(crate) use jobs::{ActivePartition, Finished, Job, Limited, NewPartition, Save, Saved, Started};
 use usage::Usage;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,52 +40,6 @@ const RECORD_GAP: &str = "
     update inbox_offsets set gap = left(concat_ws('; ', gap, $4), 1000), gap_end = coalesce($5, gap_end)
      where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) and (gap_end < $5) is not false
     returning gap";
-
-pub(crate) enum Job {
-    Start(Vec<NewPartition>),
-    Check(Vec<Ticket>),
-    Save(Box<Save>),
-}
-
-pub(crate) enum Finished {
-    Started(Vec<Started>),
-    Checked { tickets: Vec<Ticket>, standings: Vec<Standing> },
-    Saved(Saved),
-}
-
-pub(crate) struct NewPartition {
-    pub(crate) name: Partition,
-    pub(crate) log: PartitionLog,
-    pub(crate) truncated_at: Option<i64>,
-}
-
-pub(crate) struct Started {
-    pub(crate) name: Partition,
-    pub(crate) offset: i64,
-    pub(crate) generation: SystemTime,
-}
-
-/// Commits changes, and then loads due events.
-pub(crate) struct Save {
-    pub(crate) changes: Changes,
-    pub(crate) partitions: Vec<ActivePartition>,
-    pub(crate) loaded_rows: Vec<i64>,
-    pub(crate) room: [Size; Share::ALL.len()],
-}
-
-pub(crate) struct ActivePartition {
-    pub(crate) name: Partition,
-    pub(crate) generation: SystemTime,
-    pub(crate) topic_size: i32,
-    pub(crate) gap: Option<Gap>,
-}
-
-pub(crate) struct Saved {
-    pub(crate) offsets: BTreeMap<Partition, Range<i64>>,
-    pub(crate) due: Vec<Run>,
-    pub(crate) limited: Limited,
-    pub(crate) is_paused: bool,
-}
 
 pub(crate) struct Store {
     settings: &'static Settings,
@@ -260,8 +209,4 @@ impl Store {
 fn stored_offset(row: &Row) -> Result<StoredOffset, Error> {
     let topic_id: Option<Uuid> = row.try_get("topic_id")?;
     Ok(StoredOffset { offset: row.try_get("next_offset")?, topic_id: topic_id.map(|id| id.as_u128()) })
-}
-
-fn column<'a, T, C>(items: &'a [T], cell: impl Fn(&'a T) -> C) -> Vec<C> {
-    items.iter().map(cell).collect()
 }

@@ -9,8 +9,8 @@ use inbox::internal::{Backlog, Session, backlogs};
 use messaging::internal::TopicPartition;
 use tokio_postgres::Error;
 
-use super::Save;
-use crate::{event::Partition, settings::Limits};
+use super::{Limited, Save};
+use crate::settings::Limits;
 
 /// A handler that never calls `inbox_accept` applies each event twice, so it must not run through the topic.
 const MAX_UNPROVED: u64 = 100;
@@ -20,14 +20,6 @@ const COUNT: &str = "
     select topic, partition, count(*) as rows, sum(bytes) as bytes,
            count(*) filter (where coalesce(failure = 'no_proof', is_unproved)) as unproved
       from inbox_waiting where consumer = $1 group by topic, partition";
-
-#[derive(PartialEq, Eq)]
-pub(crate) struct Limited {
-    /// The partitions that must not be read.
-    pub(crate) paused: Vec<Partition>,
-    /// How many of them need an operator. The others only have a backlog, which drains by itself.
-    pub(crate) full: usize,
-}
 
 /// Upper bounds. The rows are counted only once a bound reaches its limit.
 #[derive(Default)]

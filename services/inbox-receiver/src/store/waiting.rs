@@ -11,7 +11,7 @@ use inbox::internal::{
 use messaging::internal::Verbatim;
 use tokio_postgres::{Error, Row, types::Type};
 
-use super::{Save, column};
+use super::{Save, connection::column};
 use crate::{
     event::{Event, WaitingRow},
     rules::{

@@ -12,6 +12,7 @@ use super::{
     Changes, Run, Share,
     retry::{Answer, History, Priority},
     window::Window,
+    work::LaneId,
 };
 use crate::event::{Event, KeyHash, Partition};
 
@@ -23,8 +24,6 @@ const MAX_UNSTORED_OFFSETS: usize = 100_000;
 const OVERDUE: Size = Size { events: 1_000, bytes: 2 << 20 };
 /// The limit for a [`Share::FirstRetries`].
 const FIRST_RETRIES: Size = Size { events: 250, bytes: 1 << 20 };
-
-pub(super) type LaneId = u64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
