@@ -1,4 +1,4 @@
-//! The subcommands that this crate adds to `brewctl`. They can change in any release.
+//! The subcommands that this crate adds to `brewctl`.
 
 use std::process::ExitCode;
 

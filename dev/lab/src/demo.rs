@@ -1,5 +1,5 @@
-//! `brewctl demo`: crashes a publisher, then runs orders through the whole shop. It prints each step with its result
-//! and what that result proves.
+//! `brewctl demo`: crashes a publisher, then runs orders through the whole shop. It prints each step, its result and
+//! the guarantee that the result demonstrates.
 
 mod saga;
 mod stack;
@@ -12,7 +12,7 @@ use local_dev::{
     local::{self, State},
     profile::Profile,
 };
-use operations::{shop::verify, verify};
+use operations::shop::{login::Login, verify};
 use telemetry::output::line;
 
 use crate::steps;
@@ -32,10 +32,10 @@ pub struct Args {
     #[arg(long, env = "BREW_ORDER_SERVICE")]
     order_service: Option<String>,
     #[command(flatten)]
-    login: operations::shop::login::Login,
+    login: Login,
 }
 
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(order_service) = &args.order_service {
         return stack::run(&args.login.server(order_service)?).await;
     }

@@ -9,12 +9,8 @@ pub(crate) const MENU: [&str; 7] =
 
 /// Builds a `PlaceOrder` request with a new idempotency key. Each entry of `lines` is a SKU and a quantity.
 pub(crate) fn order_request(customer: &str, lines: &[(&str, i32)], token: &str) -> PlaceOrderRequest {
-    PlaceOrderRequest {
-        customer: customer.to_owned(),
-        lines: lines.iter().map(|&(sku, quantity)| OrderLine { sku: sku.to_owned(), quantity }).collect(),
-        idempotency_key: uuid::Uuid::new_v4().to_string(),
-        payment_token: token.to_owned(),
-    }
+    let lines = lines.iter().map(|&(sku, quantity)| OrderLine { sku: sku.to_owned(), quantity }).collect();
+    PlaceOrderRequest::new(customer.to_owned(), lines, uuid::Uuid::new_v4().to_string(), token.to_owned())
 }
 
 /// Builds the `order.created` event for one unit of `sku`.
@@ -23,11 +19,10 @@ pub(crate) fn order_created(order_id: OrderId, sku: &str, price_minor: i64) -> E
     Event::OrderCreated(OrderCreated {
         order_id,
         version: 1,
-        customer: None,
-        idempotency_key: None,
         lines: vec![line],
         total_minor: price_minor,
         currency: "EUR".to_owned(),
         payment_token: "tok_good".to_owned(),
+        ..OrderCreated::default()
     })
 }

@@ -10,11 +10,13 @@ mod workspace;
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
+use inbox::watches::Registration;
 use messaging::admin;
 use operations::{
     Database, Pool,
-    internal::{EmptyInbox, consumer_statuses, register_watch, watches::Registration, watches_in},
+    consumers::consumer_statuses,
     topics::{PARTITIONS, TopicNames},
+    watch::{EmptyInbox, register_watch, watches_in},
 };
 use telemetry::output::note;
 use tokio::{
@@ -192,7 +194,7 @@ async fn create_missing_topics(brokers: &str, topics: &[String]) -> anyhow::Resu
 
     if !missing.is_empty() {
         let names = TopicNames { events: &missing, consumers: &[], outboxes: &[] };
-        operations::topics::create_or_explain(&kafka, &names, PARTITIONS, None).await?;
+        operations::topics::create(&kafka, &names, PARTITIONS, None).await?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, process::Stdio};
 
 use anyhow::{Context, ensure};
-use database::internal::{DEV_URL, plain_url};
+use database::urls::{DEV_URL, plain_url};
 use telemetry::output::note;
 use tokio::process::Command;
 
@@ -82,7 +82,7 @@ impl Programs<'_> {
         command.env("DATABASE_URL", &self.addresses.database.value);
         command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
         command.env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
-        command.env(telemetry::internal::PLAIN_LOGS, "true");
+        command.env(telemetry::PLAIN_LOGS, "true");
         if std::env::var_os("RUST_LOG").is_none() {
             command.env("RUST_LOG", format!("{ONLY_ERRORS},{WARNINGS}"));
         }

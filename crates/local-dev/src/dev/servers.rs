@@ -130,7 +130,7 @@ async fn create_database(server: &str, schema: Option<&str>) -> anyhow::Result<S
 }
 
 /// Hides Brew's schema from the application, as in production. By default, the role `brew` would see the schema `brew`.
-/// A search path from an earlier version stays, because the application may depend on it.
+/// An existing search path stays, because the application may depend on it.
 async fn pin_search_path(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     let sql = "
         select setting from pg_db_role_setting join pg_database d on d.oid = setdatabase, unnest(setconfig) setting

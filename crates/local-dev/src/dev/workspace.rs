@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use database::internal::{DEV_URL, plain_url};
+use database::urls::{DEV_URL, plain_url};
 use uuid::Uuid;
 
 use super::addresses::Addresses;

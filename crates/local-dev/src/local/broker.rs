@@ -10,10 +10,7 @@ use crate::interrupt::Interrupt;
 
 const PREFIX: &str = "embedded broker at ";
 
-#[derive(clap::Args)]
-pub struct Args {}
-
-pub(crate) async fn serve(_: Args) -> anyhow::Result<()> {
+pub(crate) async fn serve() -> anyhow::Result<()> {
     let interrupt = Interrupt::listen()?;
     // The embedded broker does not support CreateTopics, so it starts with all topics.
     let topics: Vec<(String, usize)> =

@@ -66,7 +66,7 @@ pub enum Command {
     },
     /// Run the embedded broker until interrupted, and print its address.
     #[command(hide = true)]
-    Broker(broker::Args),
+    Broker,
 }
 
 pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -78,7 +78,7 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Reset(profile) => reset(&profile).await?,
         Command::Status(profile) => status(&profile)?,
         Command::Run { profile, command } => return run_inside(&profile, command).await,
-        Command::Broker(args) => broker::serve(args).await?,
+        Command::Broker => broker::serve().await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -159,7 +159,7 @@ fn report_stopped_servers(profile: &Profile) {
 }
 
 /// Stops the servers that `up` started.
-pub(crate) async fn down(profile: &Profile) -> anyhow::Result<()> {
+async fn down(profile: &Profile) -> anyhow::Result<()> {
     let Some(state) = State::load(profile)? else {
         note("no local servers are running");
         return Ok(());
@@ -186,7 +186,7 @@ async fn stop(profile: &Profile, state: &State) -> anyhow::Result<()> {
 
 /// Stops the servers that `up` started and deletes their data. On external servers, deletes the shop's databases and
 /// topics.
-pub(crate) async fn reset(profile: &Profile) -> anyhow::Result<()> {
+async fn reset(profile: &Profile) -> anyhow::Result<()> {
     if let Some(state) = State::load(profile)? {
         if let Some(kafka) = &state.kafka {
             kafka::clear(kafka).await?;

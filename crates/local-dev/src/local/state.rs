@@ -118,7 +118,6 @@ impl State {
         std::fs::rename(&new, &file).with_context(|| format!("failed to write {}", file.display()))
     }
 
-    #[doc(hidden)]
     pub fn postgres_url(&self) -> anyhow::Result<&str> {
         Ok(&self.postgres.as_ref().context("Postgres is not running; run `make up`")?.url)
     }
@@ -131,7 +130,6 @@ impl State {
     }
 
     /// Connects to one of the shop's databases.
-    #[doc(hidden)]
     pub async fn open(&self, database: &str) -> anyhow::Result<tokio_postgres::Client> {
         Ok(self.servers()?.open(database).await?)
     }
@@ -140,13 +138,11 @@ impl State {
         Ok(&self.kafka.as_ref().context("Kafka is not running; run `make up`")?.brokers)
     }
 
-    #[doc(hidden)]
     pub fn jaeger(&self) -> anyhow::Result<&Jaeger> {
         self.jaeger.as_ref().context("Jaeger is not running; run `brewctl local up --jaeger`")
     }
 
     /// Returns false if Postgres or Kafka is an external server, whose address comes from an environment variable.
-    #[doc(hidden)]
     pub fn is_local(&self) -> bool {
         !matches!(self.postgres, Some(Postgres { how: PostgresKind::Given, .. }))
             && !matches!(self.kafka, Some(Kafka { how: KafkaKind::Given, .. }))
@@ -160,7 +156,6 @@ impl State {
     }
 
     /// The postmaster process, unless Postgres is external or runs in Docker.
-    #[doc(hidden)]
     pub fn postgres_process(&self) -> Option<&Process> {
         match &self.postgres.as_ref()?.how {
             PostgresKind::System { server, .. } => Some(server),
@@ -176,24 +171,20 @@ impl State {
         }
     }
 
-    #[doc(hidden)]
     pub fn postgres_pid(&self) -> Option<i32> {
         Some(self.postgres_process()?.pid)
     }
 
-    #[doc(hidden)]
     pub fn kafka_pid(&self) -> Option<i32> {
         Some(self.kafka_process()?.pid)
     }
 
     /// Returns one line per server, for the user.
-    #[doc(hidden)]
     pub fn describe(&self) -> Vec<String> {
         self.describe_with(|server, address, what| format!("{server:<9} {address:<40} {what}"))
     }
 
     /// Uses two lines per server, which fit a narrower terminal.
-    #[doc(hidden)]
     pub fn describe_narrowly(&self) -> Vec<String> {
         self.describe_with(|server, address, what| format!("{server:<9} {address}\n{:<9} {what}", ""))
     }

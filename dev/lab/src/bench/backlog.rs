@@ -2,7 +2,7 @@
 //! transaction keeps a snapshot open during the drain, which prevents Postgres from removing dead rows and dead index
 //! entries.
 
-use messaging::Ends;
+use messaging::reader::Ends;
 use serde::Serialize;
 use telemetry::output::note;
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{bail, ensure};
 use events::header;
 use futures::TryStreamExt;
-use messaging::{Producer, Record};
+use messaging::{Record, producer::Producer};
 use tokio_postgres::{Client, Statement};
 
 use super::{
@@ -168,12 +168,8 @@ impl OwnedRecord {
     }
 
     fn record<'a>(&'a self, topic: &'a str) -> Record<'a> {
-        Record {
-            topic,
-            key: self.key.as_bytes(),
-            payload: self.payload.as_bytes(),
-            headers: self.headers.iter().map(|(name, value)| (*name, value)).collect(),
-        }
+        let headers = self.headers.iter().map(|(name, value)| (*name, value)).collect();
+        Record::new(topic, self.key.as_bytes(), self.payload.as_bytes(), headers)
     }
 }
 

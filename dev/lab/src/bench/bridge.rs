@@ -5,7 +5,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::ensure;
-use messaging::Ends;
+use messaging::reader::Ends;
 use serde::Serialize;
 use telemetry::output::note;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use local_dev::local::free_port;
-use messaging::Ends;
+use messaging::reader::Ends;
 use serde::Serialize;
 use telemetry::output::note;
 use tokio::{process::Command, time::sleep};

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use events::OrderId;
-use messaging::Producer;
+use messaging::producer::Producer;
 use nix::sys::signal::Signal;
 use serde::Serialize;
 use telemetry::output::note;

@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     fn record(id: &str, key: &str, partition: i32) -> Received {
-        let header = |name: &str, value: &str| (name.to_owned(), value.as_bytes().to_vec());
+        let header = |name: &str, value: &str| messaging::Header::new(name, Some(value.as_bytes()));
         Received {
             topic: "bench".to_owned(),
             partition,
-            offset: 0,
             key: key.as_bytes().to_vec(),
             payload: b"{}".to_vec(),
             headers: vec![header(header::OUTBOX_ID, id), header(header::AGGREGATE_ID, key)],
+            ..Received::default()
         }
     }
 

@@ -78,7 +78,7 @@ pub(super) async fn start(client: &Client, jars: &Path, folder: &Path) -> anyhow
     ServiceProcess::spawn("Kafka Connect", java.stdout(Stdio::null()).kill_on_drop(true))
 }
 
-/// Does what [`start`] does, but gives the connector's file to Brew. Brew's outbox is in the schema `spill`.
+/// Like [`start`], but gives the connector's file to Brew. Brew's outbox is in the schema `spill`.
 pub(super) async fn start_brew(
     env: &Environment,
     part: Part,

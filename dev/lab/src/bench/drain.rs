@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use messaging::{Ends, Received};
+use messaging::{Received, reader::Ends};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -363,7 +363,7 @@ pub(crate) async fn check_topic(
     note("  checking every record in the topic ...");
     let take = |checker: &mut TopicChecker, record: Received| checker.add(&record);
     let checker =
-        messaging::fold(&env.kafka()?, topic, READ_TIMEOUT, TopicChecker::new(events), take).await?;
+        messaging::reader::fold(&env.kafka()?, topic, READ_TIMEOUT, TopicChecker::new(events), take).await?;
     let mut check = checker.finish();
     check.expect_zero(u64::try_from(count_pending(client).await?)?, "not marked as published");
     let written: i64 = client.query_one("select count(*) from outbox", &[]).await?.try_get(0)?;

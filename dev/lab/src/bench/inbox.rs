@@ -62,14 +62,14 @@ impl IdCost {
 
 pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<InboxRates> {
     let client = env.create_database(Part::Inbox).await?;
-    outbox::install(&client, &inbox::migrations(), None).await?;
+    outbox::install::install(&client, &inbox::migrations(), None).await?;
     let stored = 5 * i64::try_from(args.events)?;
     let fill = "insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
                 select n, 'bench', gen_random_uuid(), 'rust' from generate_series(1, $1::bigint) n";
     client.execute(fill, &[&stored]).await?;
     add_random_ids(&client, stored).await?;
 
-    let db = sea_orm::Database::connect(database::internal::sqlx_url(&env.url(Part::Inbox)?)?).await?;
+    let db = sea_orm::Database::connect(database::urls::sqlx_url(&env.url(Part::Inbox)?)?).await?;
     let small = growth(&client, &db, stored, args.repeats).await?;
     let batches = stored / 5 / BATCH * i64::from(args.repeats);
     let mut seconds = [0.0; 3];

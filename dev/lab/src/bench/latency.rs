@@ -13,7 +13,10 @@ use events::header;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
-use messaging::{Ends, Received, follow};
+use messaging::{
+    Received,
+    reader::{Ends, follow},
+};
 use outbox::{NewEvent, Wake};
 use sea_orm::{
     ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr,
@@ -169,7 +172,7 @@ fn record_first_reads(seen: &Seen) -> impl FnMut(Received) + Send + 'static {
 /// Creates the writer's pool and opens all its connections at once, so that the first transactions do not have to wait
 /// for a connection to open.
 async fn connect(url: &str) -> anyhow::Result<DatabaseConnection> {
-    let mut options = ConnectOptions::new(database::internal::sqlx_url(url)?);
+    let mut options = ConnectOptions::new(database::urls::sqlx_url(url)?);
     options.max_connections(u32::try_from(CONNECTIONS)? + 1).sqlx_logging(false);
     // Do not ping a connection before each use, because that would add a round trip to each transaction.
     options.test_before_acquire(false);
@@ -189,7 +192,7 @@ async fn write(
 ) -> anyhow::Result<Vec<Written>> {
     let (wake, done) = (Wake::default(), CancellationToken::new());
     let notifier = (part == Part::Notified)
-        .then(|| tokio::spawn(outbox::notify(db.clone(), wake.clone(), done.clone())));
+        .then(|| tokio::spawn(outbox::wake::notify(db.clone(), wake.clone(), done.clone())));
     let bar = ProgressBar::new(events);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} transactions, {eta} left")?);
     let start = Instant::now() + Duration::from_millis(200);

@@ -31,7 +31,7 @@ mod traced;
 use std::{path::Path, process::ExitCode};
 
 use anyhow::Context;
-use local_dev::interrupt::Interrupt;
+use local_dev::{interrupt::Interrupt, local::runs};
 use telemetry::output::{line, note};
 
 use args::Measure;
@@ -45,7 +45,7 @@ pub use args::Args;
 
 /// Runs the selected benchmarks, prints their results and writes `bench.json` and `bench.svg`. If a benchmark fails its
 /// correctness check, its results are omitted and the exit code is 1.
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let mut env = Environment::start().await?;
     let measured = interrupt.run_until_signal(measure(&mut env, &args)).await;
@@ -71,7 +71,7 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         note("this is a debug build, so its results are not meaningful; `make bench` uses a release build");
     }
     let (jars, poller) = (args.debezium_jars.as_deref(), args.go_poller.as_deref());
-    let pgbench = local_dev::local::runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
+    let pgbench = runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
     let bridge_jars = args.tool_for(Measure::Bridge, jars, "--debezium-jars")?;
     let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?.or(args.tool_for(
         Measure::Connector,

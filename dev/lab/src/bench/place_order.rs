@@ -10,12 +10,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use events::{Sku, topic};
+use events::topic;
 use hdrhistogram::Histogram;
-use order_service::{
-    app::place_order,
-    domain::{NewOrder, RequestedLine},
-};
+use order_service::{app::place_order, domain::NewOrder};
 use sea_orm::DatabaseConnection;
 use serde::Serialize;
 use telemetry::output::note;
@@ -29,6 +26,7 @@ use super::{
     meter::{wait_for_quiet, wal_position},
     services::migrate,
 };
+use crate::sample_orders::order_request;
 
 /// The variants with and without the outbox row alternate after this many orders, so that other load on the machine
 /// affects them equally.
@@ -133,9 +131,8 @@ impl Totals {
 
 /// Places an order for two items, and returns how long the `place_order` use case took.
 async fn place(db: &DatabaseConnection, topic: &str) -> anyhow::Result<Duration> {
-    let lines = ["latte", "mocha"].map(|sku| RequestedLine { sku: Sku(sku.to_owned()), quantity: 1 });
-    let (customer, key) = ("a customer of the bench".to_owned(), uuid::Uuid::new_v4().to_string());
-    let order = NewOrder::parse(customer, lines.into(), key, "tok_good".to_owned())?;
+    let request = order_request("a customer of the bench", &[("latte", 1), ("mocha", 1)], "tok_good");
+    let order = NewOrder::try_from(request)?;
     let began = Instant::now();
     place_order(db, topic, Duration::from_secs(60), order).await?;
     Ok(began.elapsed())

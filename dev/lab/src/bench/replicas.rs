@@ -4,8 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use messaging::Ends;
-use outbox::Decider;
+use database::Decider;
+use messaging::reader::Ends;
+
 use reqwest::Url;
 use serde::Serialize;
 use tokio::{
@@ -48,7 +49,7 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
     let decider = Decider { who: "brew bench", why: "build a backlog" };
     let (mut links, mut publishers, mut rates) = (JoinSet::new(), Vec::new(), [0.0; 2]);
     for (replicas, rate) in [1, 4].into_iter().zip(&mut rates) {
-        outbox::pause(&mut client, true, decider).await?;
+        outbox::admin::pause(&mut client, true, decider).await?;
         while publishers.len() < replicas {
             let url = capped_link(&env.url(Part::Replicas)?, &mut links).await?;
             publishers.push(start_publisher(env, Part::Replicas, &[("BREW__SOURCES__BENCH__URL", url)])?);
@@ -59,7 +60,7 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
 
         let until = Until::Records(u64::try_from(ends.sum().await?)? + events);
         let start = until.read_start(&ends).await?;
-        outbox::pause(&mut client, false, decider).await?;
+        outbox::admin::pause(&mut client, false, decider).await?;
         let samples = watch_drain(&ends, until, start, &mut publishers[0]).await?;
         *rate = events as f64 / samples.last().context("nothing was published")?.seconds;
         wait_until_marked(&client, TIMEOUT).await?;

@@ -1,7 +1,7 @@
 //! Measures the whole shop with its default settings: at low load, at capacity and under overload.
 
 use anyhow::Context;
-use operations::{client::Server, verify::audit_until_settled};
+use operations::shop::{client::Server, verify::audit_until_settled};
 use serde::Serialize;
 use telemetry::output::note;
 

@@ -10,7 +10,7 @@ use anyhow::ensure;
 use events::header;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
-use messaging::{Received, follow};
+use messaging::{Received, reader::follow};
 use serde::Serialize;
 use telemetry::output::note;
 use tokio_postgres::Client;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use local_dev::local::State;
-use operations::{
+use operations::shop::{
     client::Server,
     verify::{Finding, WaitLimits, audit_until_settled},
 };

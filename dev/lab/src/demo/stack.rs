@@ -6,7 +6,7 @@ use std::{
 };
 
 use local_dev::{local::State, profile::Profile};
-use operations::{client::Server, shop::verify};
+use operations::shop::{client::Server, verify};
 use telemetry::output::{line, note};
 
 use super::{

@@ -11,7 +11,7 @@ use local_dev::{
     profile::Profile,
 };
 use nix::sys::signal::Signal;
-use operations::{shop::ORDERS, verify::audit};
+use operations::shop::{ORDERS, verify::audit};
 use telemetry::output::{line, note, table, verdict};
 
 use crate::steps;
@@ -53,7 +53,7 @@ impl Counts {
 
 /// Runs two experiments, and prints their counts side by side. The first crashes a writer between its two writes, and
 /// the second crashes an outbox publisher. Exits with 1 if the counts differ from the expected ones.
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let (Some(database), Some(brokers)) = (&args.database, &args.brokers) {
         writer::write_and_abort(args.way, database, brokers).await?;
     }

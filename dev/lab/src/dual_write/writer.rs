@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use events::{Event, OrderId, header, topic};
 use local_dev::profile::kafka_options;
-use messaging::{Headers, Producer, Record};
+use messaging::{Headers, Record, producer::Producer};
 use tokio::time::Instant;
 use tokio_postgres::Client;
 use uuid::Uuid;
@@ -71,7 +71,7 @@ impl Draft {
             .with(header::EVENT_ID, self.event_id.to_string())
             .with(header::EVENT_TYPE, event.event_type())
             .with(header::CONTENT_TYPE, header::JSON);
-        let record = Record { topic: topic::ORDERS, key: key.as_bytes(), payload: &payload, headers };
+        let record = Record::new(topic::ORDERS, key.as_bytes(), &payload, headers);
         let mut producer = Producer::connect(&kafka_options(brokers)?, "dual-write", TIMEOUT).await?;
         let outcome = producer.send(vec![record], Instant::now() + TIMEOUT).await;
         if outcome.acks.iter().flatten().count() == 0 {

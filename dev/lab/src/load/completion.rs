@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use operations::verify::WaitLimits;
+use operations::shop::verify::WaitLimits;
 use serde::Serialize;
 use tokio_postgres::Client;
 

@@ -14,10 +14,11 @@ use local_dev::{
     local::State,
     profile::{Profile, kafka_options},
 };
-use operations::{
+use operations::shop::{
+    CONSUMERS, ORDERS,
     client::Server,
-    shop::{CONSUMERS, ORDERS, verify},
-    verify::{WaitLimits, audit_until_settled},
+    login::Login,
+    verify::{self, WaitLimits, audit_until_settled},
 };
 use serde::Serialize;
 use serde_json::json;
@@ -45,7 +46,7 @@ pub struct Args {
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051")]
     order_service: String,
     #[command(flatten)]
-    login: operations::shop::login::Login,
+    login: Login,
     /// Start a shop on the local Postgres and Kafka for this run, instead of using a running one.
     #[arg(long)]
     shop: bool,
@@ -109,7 +110,7 @@ pub(crate) struct Run {
 /// Places the orders, prints the measurements and verifies the shop's data. The verification is skipped with
 /// `--no-verify`, and also if the addresses of Postgres and Kafka are unknown. Exits with 1 if placing an order failed
 /// with an error. Otherwise exits with the code of `brewctl verify`, or with 0 if the verification was skipped.
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state =
         if args.shop { Some(shop::prepare(&args.profile).await?) } else { State::found(&args.profile)? };
     let pgbench_tps =
@@ -180,7 +181,7 @@ async fn await_consumers(state: &State) -> anyhow::Result<()> {
     // Require several stable results in a row, because a group is briefly stable between the rounds of a cooperative
     // rebalance.
     const STABLE_POLLS: u32 = 3;
-    let client = messaging::Group::new(&kafka_options(state.brokers()?)?, "brew-load")?;
+    let client = messaging::group::Group::new(&kafka_options(state.brokers()?)?, "brew-load")?;
     let stable = async {
         for (_, group) in CONSUMERS {
             let mut polls = 0;

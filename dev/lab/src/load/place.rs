@@ -7,7 +7,7 @@ use anyhow::Context;
 use backon::{ConstantBuilder, ExponentialBuilder, Retryable};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
-use operations::client::{Orders, Server};
+use operations::shop::client::{Orders, Server};
 use proto::order::v1::{CancelOrderRequest, PlaceOrderRequest};
 use serde::Serialize;
 use tokio::{task::JoinSet, time::Instant};

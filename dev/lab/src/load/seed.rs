@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use futures::future::try_join_all;
 use local_dev::{local::State, profile::kafka_options};
-use messaging::Group;
+use messaging::group::Group;
 use operations::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS};
 use telemetry::output::note;
 
@@ -58,7 +58,7 @@ pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()
     for consumer in ["inventory-service", "payment-service"] {
         let group = Group::new(&kafka_options(state.brokers()?)?, consumer)?;
         while !group.committed(&topics).await?.offsets.has_reached(&group.ends(&topics).await?)
-            || outbox::status(&orders).await?.pending > 0
+            || outbox::admin::status(&orders).await?.pending > 0
         {
             ensure!(
                 began.elapsed() < CATCH_UP_LIMIT,

@@ -1,4 +1,4 @@
-//! Decides what each customer of `brewctl load` orders, and what they do afterwards.
+//! Chooses the order and the later requests of each customer of `brewctl load`.
 
 use std::time::Duration;
 

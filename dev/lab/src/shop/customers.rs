@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use operations::{client::Server, verify::Acknowledged};
+use operations::shop::{client::Server, verify::Acknowledged};
 use proto::order::v1::{CancelOrderRequest, PlaceOrderRequest};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};

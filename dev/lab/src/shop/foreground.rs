@@ -16,7 +16,7 @@ pub struct Args {
     misbehave: u64,
 }
 
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let state = prepare(&args.profile).await?;
     let shop = open(&state, args.misbehave).await?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use operations::client::{Orders, Server, status_text, trace_id};
+use operations::shop::client::{Orders, Server, status_text, trace_id};
 use proto::order::v1::{OrderStatus, WatchOrderRequest};
 
 use crate::sample_orders::order_request;

@@ -13,7 +13,10 @@ use operations::{
     shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check},
 };
 
-use crate::{service_process::ServiceProcess, steps};
+use crate::{
+    service_process::{ServiceProcess, shop_partitions},
+    steps,
+};
 
 /// The number of publisher replicas. It is more than one, so that the replicas have to divide each outbox's shards
 /// between them.
@@ -78,6 +81,7 @@ fn specs(
             name: "outbox-publisher",
             settings: vec![
                 brokers(),
+                shop_partitions(),
                 ("BREW__SOURCES__ORDERS__URL", url(ORDERS)?),
                 ("BREW__SOURCES__INVENTORY__URL", url(INVENTORY)?),
                 ("BREW__SOURCES__PAYMENTS__URL", url(PAYMENTS)?),

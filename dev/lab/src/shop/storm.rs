@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 use anyhow::Context;
 use futures::StreamExt;
 use local_dev::{local::State, profile::Profile};
-use operations::{
+use operations::shop::{
+    ORDERS,
     client::Server,
-    shop::{ORDERS, verify},
-    verify::{WaitLimits, audit_until_settled},
+    verify::{self, WaitLimits, audit_until_settled},
 };
 use proto::inventory::v1::RestockRequest;
 use telemetry::output::{line, note};
@@ -66,7 +66,7 @@ pub struct Args {
 
 /// Runs `brewctl storm`. It verifies the shop at the end and exits as `brewctl verify` does: with 0 if all invariants
 /// hold, 1 if one is broken, and 2 if some could not be checked. With `--order-service`, it only places orders.
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
     let customers = |server, retry_for| Customers {
         server,
@@ -116,8 +116,8 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn pause_orders_outbox(state: &State, paused: bool) -> anyhow::Result<()> {
     let mut orders = state.open(ORDERS).await?;
-    let decider = outbox::Decider { who: "brew storm", why: "a backlog" };
-    outbox::pause(&mut orders, paused, decider).await?;
+    let decider = database::Decider { who: "brew storm", why: "a backlog" };
+    outbox::admin::pause(&mut orders, paused, decider).await?;
     Ok(())
 }
 

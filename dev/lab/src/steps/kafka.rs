@@ -26,5 +26,5 @@ pub(crate) async fn end_offsets(state: &State, topic: &str) -> anyhow::Result<Ve
 /// Counts the records that a `read_committed` consumer receives from `topic`.
 pub(crate) async fn committed_records(state: &State, topic: &str) -> anyhow::Result<u64> {
     let count = |all: &mut u64, _| *all += 1;
-    Ok(messaging::fold(&kafka_options(state.brokers()?)?, topic, READ_TIMEOUT, 0, count).await?)
+    Ok(messaging::reader::fold(&kafka_options(state.brokers()?)?, topic, READ_TIMEOUT, 0, count).await?)
 }

@@ -66,7 +66,7 @@ pub enum Command {
     EndOffsets,
 }
 
-pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let state = State::running(&Profile::named("lab"))?;
     match command {
         Command::DbInit => {

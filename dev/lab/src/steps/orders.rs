@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use local_dev::local::State;
-use operations::client::{Orders, Server};
+use operations::shop::client::{Orders, Server};
 
 use super::service;
 use crate::{

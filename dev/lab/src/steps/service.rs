@@ -18,6 +18,8 @@ use tokio::{
     process::Command,
 };
 
+use crate::service_process::shop_partitions;
+
 /// The delivery guarantee for order-service's outbox.
 #[derive(clap::Args)]
 pub struct Delivery {
@@ -129,6 +131,7 @@ fn publisher(state: &State, delivery: &Delivery) -> anyhow::Result<Command> {
     let mut command = service_command("outbox-publisher")?;
     command
         .args(["--exit-when-drained", "--print-records"])
+        .envs([shop_partitions()])
         .env("BREW__SOURCES__ORDERS__URL", database_url(state.postgres_url()?, ORDERS)?)
         .env("BREW__SOURCES__ORDERS__DELIVERY", &delivery.delivery)
         .env("BREW__KAFKA__BROKERS", state.brokers()?);

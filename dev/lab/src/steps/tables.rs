@@ -23,11 +23,11 @@ pub(crate) async fn db_count(state: &State) -> anyhow::Result<i64> {
 }
 
 pub(crate) async fn outbox_count(state: &State) -> anyhow::Result<i64> {
-    Ok(outbox::status(&state.open(ORDERS).await?).await?.total)
+    Ok(outbox::admin::status(&state.open(ORDERS).await?).await?.total)
 }
 
 pub(crate) async fn outbox_pending(state: &State) -> anyhow::Result<i64> {
-    Ok(outbox::status(&state.open(ORDERS).await?).await?.pending)
+    Ok(outbox::admin::status(&state.open(ORDERS).await?).await?.pending)
 }
 
 pub(crate) async fn dup_count(state: &State) -> anyhow::Result<i64> {

@@ -28,7 +28,7 @@ pub struct DemoArgs {
 
 /// Starts a shop on temporary servers, places one order and prints its trace. The servers are deleted afterwards. Uses
 /// the Jaeger at `JAEGER_URL` and `OTEL_EXPORTER_OTLP_ENDPOINT`, or else starts one in Docker.
-pub async fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let profile = Profile { jaeger: true, ..Profile::named("trace-demo") };
     local::with_servers(&profile, async |state| trace_one_order(&profile, state, args).await).await
 }

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The address of Jaeger.
 #[derive(clap::Args, Clone)]
-pub struct Jaeger {
+pub(crate) struct Jaeger {
     /// URL of the Jaeger UI and query API.
     #[arg(long = "jaeger", env = "JAEGER_URL", default_value = "http://127.0.0.1:16686")]
     pub(crate) url: String,
@@ -118,7 +118,7 @@ impl Jaeger {
     }
 
     /// Returns the URL of a trace in the Jaeger UI.
-    pub fn link(&self, trace_id: &str) -> String {
+    pub(crate) fn link(&self, trace_id: &str) -> String {
         let page = self.page.as_ref().filter(|page| !page.is_empty()).unwrap_or(&self.url);
         format!("{}/trace/{trace_id}", page.trim_end_matches('/'))
     }

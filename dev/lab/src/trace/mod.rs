@@ -18,8 +18,9 @@ use telemetry::output::{line, note, printable, verdict};
 
 use jaeger::{Span, Trace};
 
-pub use demo::{DemoArgs, demo};
-pub use jaeger::Jaeger;
+pub use demo::DemoArgs;
+pub(crate) use demo::demo;
+pub(crate) use jaeger::Jaeger;
 
 /// The wait between two queries to Jaeger. Services export their spans every few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,7 +63,7 @@ pub(crate) async fn show_checked(
     Ok(run(args).await? == ExitCode::SUCCESS)
 }
 
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (traces, problems) = fetch_traces(&args).await?;
     if args.json {
         let traces: Vec<Json> = traces.iter().map(|trace| as_json(trace, &args.jaeger)).collect();
