@@ -14,7 +14,7 @@ use tokio_postgres::Client;
 
 use super::{
     args::Args,
-    correctness::{Check, TopicChecker},
+    correctness::{Check, Checked, TopicChecker},
     environment::{Environment, Part, READ_TIMEOUT, TIMEOUT},
     latency::{self, Latency},
     meter::{Measurement, Meter, wait_for_quiet, wal_position},
@@ -25,6 +25,8 @@ use crate::{resources::peak_resident_mb, service_process::ServiceProcess};
 
 /// The number of events that a publisher sends as a warm-up before it is measured.
 pub(super) const WARMUP: u64 = 50_000;
+/// The number of events published before a latency run, so that the publisher is warm and the outbox has rows.
+const LATENCY_WARMUP: u64 = 10_000;
 const ROWS_PER_TRANSACTION: usize = 10;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -205,6 +207,23 @@ impl<'e> Drain<'e> {
         let check = check_topic(self.env, &self.topic, self.written, &self.client).await?;
         Ok((check, Drained { rounds: self.rounds, resident_mb }))
     }
+}
+
+/// Starts a publisher and measures its latency with [`latency::under_load`].
+pub(crate) async fn latency_of(
+    env: &Environment,
+    args: &Args,
+    part: Part,
+) -> anyhow::Result<Checked<Latency>> {
+    let client = create_outbox(env, part).await?;
+    let topic = env.create_topic(part).await?;
+    let mut publisher = start_publisher(env, part, &[])?;
+    let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
+    let before = LATENCY_WARMUP.min(args.events);
+    warm_up(env, part, &ends, before, &mut publisher, &client).await?;
+    let latency = latency::under_load(env, args, part, &topic, &mut publisher).await?;
+    publisher.stop().await?;
+    Ok(Checked::new(check_topic(env, &topic, before + latency.span.events, &client).await?, latency))
 }
 
 /// If the benchmark scenario `part` measures CDC or exactly-once delivery, returns the publisher settings that select

@@ -13,10 +13,7 @@ use events::header;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
-use messaging::{
-    Received,
-    reader::{Ends, follow},
-};
+use messaging::{Received, reader::follow};
 use outbox::{NewEvent, Wake};
 use sea_orm::{
     ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr,
@@ -27,12 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     args::Args,
-    correctness::Checked,
-    drain::{check_topic, warm_up},
     environment::{Environment, Part, TIMEOUT},
     meter::{Measurement, Meter, wait_for_quiet},
     seed::{EVENT_TYPE, payload, traceparent},
-    services::{create_outbox, start_publisher},
 };
 use crate::{resources::peak_resident_mb, service_process::ServiceProcess};
 
@@ -42,9 +36,6 @@ pub(crate) const RATE: u64 = 1000;
 /// The number of connections that write events. Each connection writes to its own set of aggregates.
 const CONNECTIONS: u64 = 16;
 const AGGREGATES: u64 = 625 * CONNECTIONS;
-
-/// The number of events published before the load starts, so that the publisher is warm and the outbox is not empty.
-const WARMUP_EVENTS: u64 = 10_000;
 
 /// The length of the warm-up at the start of the load. Transactions scheduled during the warm-up are left out of the
 /// latencies. If `--latency` is shorter, the warm-up lasts only as long as `--latency`.
@@ -98,19 +89,6 @@ struct Written {
 }
 
 type Seen = Arc<Mutex<BTreeMap<i64, Instant>>>;
-
-/// Starts a publisher and measures its latency with [`under_load`].
-pub(crate) async fn measure(env: &Environment, args: &Args, part: Part) -> anyhow::Result<Checked<Latency>> {
-    let client = create_outbox(env, part).await?;
-    let topic = env.create_topic(part).await?;
-    let mut publisher = start_publisher(env, part, &[])?;
-    let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
-    let before = WARMUP_EVENTS.min(args.events);
-    warm_up(env, part, &ends, before, &mut publisher, &client).await?;
-    let latency = under_load(env, args, part, &topic, &mut publisher).await?;
-    publisher.stop().await?;
-    Ok(Checked::new(check_topic(env, &topic, before + latency.span.events, &client).await?, latency))
-}
 
 /// Writes [`RATE`] events per second, and measures how long each takes to become readable in Kafka. The writer wakes
 /// the relay with `NOTIFY` only if `part` is [`Part::Notified`].

@@ -98,11 +98,11 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         // Run the latency benchmark once and discard the result. Without this warm-up, the first measured run is 50 %
         // slower, because the broker's JVM has not yet compiled the code that handles small requests.
         env.begin("latency warm-up").await?;
-        latency::measure(env, args, Part::Unmeasured).await?;
+        drain::latency_of(env, args, Part::Unmeasured).await?;
         env.begin("latency with NOTIFY").await?;
-        figures.latency.push(latency::measure(env, args, Part::Notified).await?);
+        figures.latency.push(drain::latency_of(env, args, Part::Notified).await?);
         env.begin("latency without NOTIFY").await?;
-        figures.latency.push(latency::measure(env, args, Part::Unnotified).await?);
+        figures.latency.push(drain::latency_of(env, args, Part::Unnotified).await?);
     }
     if args.wants(Measure::Consumer) {
         env.begin("consumer").await?;
