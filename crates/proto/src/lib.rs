@@ -5,6 +5,18 @@
 pub mod order {
     pub mod v1 {
         tonic::include_proto!("brew.order.v1");
+
+        impl PlaceOrderRequest {
+            /// Unlike a struct literal, a call of this function still compiles when the message gains a field.
+            pub fn new(
+                customer: String,
+                lines: Vec<OrderLine>,
+                idempotency_key: String,
+                payment_token: String,
+            ) -> Self {
+                Self { customer, lines, idempotency_key, payment_token, ..Self::default() }
+            }
+        }
     }
 }
 
