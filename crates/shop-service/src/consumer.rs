@@ -8,12 +8,21 @@ use brew_outbox::{
     consumer::{Batch, BatchHandler, Outcome},
 };
 use events::{Envelope, Event};
-use messaging::{ConsumeMode, ConsumerOptions, Consumption, KafkaOptions, Received};
-use crate::recovery::restore::{Fence, Monitor};
+use messaging::{
+    KafkaOptions, Received,
+    consumer::{ConsumeMode, ConsumerOptions, Consumption},
+};
 use runtime::fault::{CrashPoint, crash_if_armed};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
+use serde::Deserialize;
 
-use crate::service::Service;
+use crate::{
+    Service,
+    recovery::{
+        Participant,
+        restore::{Fence, Monitor, Rebuild},
+    },
+};
 
 /// The service-specific part of the consumer, which applies the shop's events to the service's database.
 pub trait Apply: Send + Sync + 'static {
@@ -29,54 +38,105 @@ pub trait Apply: Send + Sync + 'static {
         false
     }
 
-    /// Applies new events in `tx`. Returns the number of new rows that another task must now process. For example, the
-    /// publisher must send new outbox rows.
+    /// Applies new events in `tx`.
     fn apply(
         &self,
         tx: &DatabaseTransaction,
-        batch: Batch<'_, Event>,
-    ) -> impl Future<Output = Result<usize, Failure>> + Send;
+        batch: &Batch<'_, Event>,
+    ) -> impl Future<Output = Result<Work, Failure>> + Send;
 
-    /// Called after the transaction commits. `stored_rows` is the result of [`Self::apply`]. `outcomes` covers the
-    /// batch's events, including those skipped as duplicates.
+    /// Called after the transaction commits. `stored_rows` comes from [`Self::apply`]. `outcomes` covers the batch's
+    /// events, including those skipped as duplicates.
     fn committed(&self, stored_rows: usize, outcomes: &[Outcome<'_>]);
 
     /// Called when the consumer has stopped without an error.
     fn finished(&self, _consumption: &Consumption) {}
 }
 
+/// What a service has done with a batch of events.
+pub struct Work {
+    /// The number of new rows that another task must process. For example, the publisher must send new outbox rows.
+    pub stored_rows: usize,
+    /// The event types whose usual work has succeeded. A success that skips this work, such as the rejection of a
+    /// sold-out order, must not turn the type's failing events into dead letters.
+    pub working_types: Vec<&'static str>,
+}
+
+/// The table `[consumer]` of a service's settings.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Options {
+    /// The group, the topics and the batch size.
+    #[serde(flatten)]
+    pub options: ConsumerOptions,
+    /// Whether the events of other orders are applied while one event fails, for example in a trigger.
+    pub isolate_failures: bool,
+}
+
 /// The topics that a service consumes, and how it consumes them.
 pub struct Subscription {
     /// The Kafka connection settings.
     pub kafka: KafkaOptions,
-    /// The group, the topics and the batch size.
-    pub consumer: ConsumerOptions,
+    /// The consumer's settings.
+    pub consumer: Options,
     /// How long the inbox retains applied events.
     pub inbox: inbox::Options,
+    /// The topic to which the service publishes, and from which the restore check recovers lost decisions.
+    pub output_topic: String,
     /// Whether the service runs until shutdown, or stops once it has read its topics to the end.
     pub mode: ConsumeMode,
 }
 
-impl Service {
-    /// Starts the consumer and the task that prunes its inbox.
+impl Subscription {
+    /// Starts the restore check, the consumer and the task that prunes its inbox. Returns the restore check.
     ///
     /// # Errors
     /// Returns an error if the inbox retention is too short for the topics' retention. With such a setting, the inbox
     /// would delete an event's id while Kafka can still redeliver the event.
-    pub async fn consume<A: Apply>(
-        &mut self,
-        Subscription { kafka, consumer, inbox, mode }: Subscription,
-        restore_check: Monitor,
+    pub async fn start<A: Apply>(
+        self,
+        service: &mut Service,
         app: A,
-    ) -> Result<(), inbox::Error> {
-        let (db, health, stop) = (self.db.clone(), self.health.clone(), self.stop.clone());
-        let retention = messaging::retention_fetcher(&kafka, &consumer.topics);
+        rebuild: impl Rebuild + 'static,
+    ) -> Result<Monitor, inbox::Error> {
+        let Self {
+            kafka,
+            consumer: Options { options: consumer, isolate_failures },
+            inbox,
+            output_topic,
+            mode,
+        } = self;
+        let (db, health, stop) = (service.db.clone(), service.health.clone(), service.stop.clone());
+
+        // A run that is meant to end does not wait for `migrate`.
+        if mode == ConsumeMode::UntilIdle {
+            let (schema, stop) = (service.schema.clone(), stop.clone());
+            service.tasks.spawn("schema", async move {
+                stop.run_until_cancelled(schema.first_verdict()).await.unwrap_or(Ok(()))
+            });
+        }
+
+        let participant = Participant {
+            name: A::NAME,
+            db: db.clone(),
+            kafka: kafka.clone(),
+            consumer: consumer.clone(),
+            isolates_failures: isolate_failures,
+            output_topic,
+        };
+        let restore_check = Monitor::new(participant, mode);
+        service.spawn("restore check", restore_check.clone().run(rebuild, stop.clone()));
+
+        let retention = messaging::admin::retention_fetcher(&kafka, &consumer.topics);
         let is_checked = inbox::check_retention(&inbox, &retention).await?;
-        let pruning = inbox::run_pruner(db.clone(), A::NAME, inbox, retention, is_checked, stop.clone());
-        self.tasks.spawn("inbox", pruning);
+        service.spawn(
+            "inbox",
+            inbox::run_pruner(db.clone(), A::NAME, inbox, retention, is_checked, stop.clone()),
+        );
 
         let mut reader = Consumer::with_options(A::NAME, &db, &kafka, consumer.clone());
-        if self.isolates_failures {
+        reader.identity = inbox::Identity::OutboxRow;
+        reader.invalid_data_waits = true;
+        if isolate_failures {
             reader = reader.isolate_failures();
             reader.options.dead_letter_aggregates_wait = consumer.dead_letter_aggregates_wait;
         }
@@ -85,24 +145,25 @@ impl Service {
         if !A::READY_WITHOUT_KAFKA {
             health.not_ready("restore check", "the database has not been compared with Kafka yet");
         }
-        self.tasks.spawn("consumer", async move {
+        let monitor = restore_check.clone();
+        service.spawn("consumer", async move {
             let report = |error: Option<&messaging::Error>| match error {
                 Some(messaging::Error::BrokerAway(_)) if A::READY_WITHOUT_KAFKA => health.ready("topics"),
                 Some(error) => health.not_ready("topics", error.to_string()),
                 None => health.ready("topics"),
             };
             messaging::wait_for_topics(&kafka, &consumer, report, &stop).await;
-            if stop.run_until_cancelled(restore_check.passed()).await.is_none() {
+            if stop.run_until_cancelled(monitor.passed()).await.is_none() {
                 return Ok(());
             }
             health.ready("restore check");
 
             let handler = Handler(app);
-            handler.0.finished(&reader.consume_without_rewinds(&handler, mode, stop.clone()).await?);
+            handler.0.finished(&reader.consume(&handler, mode, stop.clone()).await?);
             stop.cancel();
-            Ok::<(), messaging::Error>(())
+            Ok::<(), brew_outbox::Error>(())
         });
-        Ok(())
+        Ok(restore_check)
     }
 }
 
@@ -125,7 +186,9 @@ impl<A: Apply> BatchHandler for Handler<A> {
     }
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        self.0.apply(tx, batch).await
+        let work = self.0.apply(tx, &batch).await?;
+        batch.set_working_types(work.working_types);
+        Ok(work.stored_rows)
     }
 
     fn committed(&self, stored_rows: Option<usize>, outcomes: &[Outcome<'_>]) {

@@ -3,8 +3,8 @@
 use std::{error::Error, iter::successors};
 
 use brew_outbox::Failure;
-use database::internal::database_error;
-use messaging::ApplyError;
+use database::errors::database_error;
+use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
 use tonic::Status;
 
@@ -16,10 +16,10 @@ pub fn apply_error(error: &(dyn Error + 'static)) -> ApplyError {
     });
 
     match database_error(error).map(database::failure) {
-        Some(database::Failure::Conflict) => ApplyError::Conflict(reason),
-        Some(database::Failure::Data) => ApplyError::Data(reason),
-        None if is_invalid_event => ApplyError::Data(reason),
-        Some(database::Failure::Unavailable) | None => ApplyError::Unavailable(reason),
+        Some(database::Failure::Conflict) => ApplyError::conflict(reason),
+        Some(database::Failure::Data) => ApplyError::data(reason),
+        None if is_invalid_event => ApplyError::data(reason),
+        Some(database::Failure::Unavailable) | None => ApplyError::unavailable(reason),
     }
 }
 

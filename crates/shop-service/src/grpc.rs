@@ -1,39 +1,83 @@
 //! A service's gRPC server, with health checks, reflection, TLS and tracing.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
+use anyhow::Context;
 use auth::Guard;
 use futures::{Stream, StreamExt};
 use runtime::grpc;
+use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{
+    Status,
     body::Body,
-    codegen::{
-        Service,
-        http::{Request, Response},
-    },
+    codegen::http::{Request, Response},
     server::NamedService,
+    service::interceptor::InterceptedService,
 };
+
+use crate::{Service, schema::Schema};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves `api` until `shutdown`, then finishes the requests that are in progress.
+/// The settings of a gRPC server.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Options {
+    /// The listen address.
+    pub address: SocketAddr,
+    /// The server cancels a gRPC call that takes longer than this.
+    pub timeout_ms: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("failed to listen on the port")]
+    Listen(#[from] std::io::Error),
+    #[error("the gRPC server failed")]
+    Server(#[from] tonic::transport::Error),
+    #[error("failed to set up gRPC reflection")]
+    Reflection(#[from] tonic_reflection::server::Error),
+}
+
+/// Opens the gRPC port.
 ///
 /// # Errors
-/// Returns an error if the server fails.
-pub async fn serve_grpc<S, E>(
+/// Returns an error if the address cannot be bound.
+pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))
+}
+
+/// Serves `api` until `service` stops, then finishes the requests that are in progress. The service is not ready until
+/// `guard` can verify tokens.
+pub fn start<S>(service: &mut Service, api: S, guard: Guard, listener: TcpListener, timeout_ms: u64)
+where
+    S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+    S: NamedService + Clone + Send + Sync + 'static,
+{
+    let (part, health, stop) = ("signing keys (auth.jwks)", service.health.clone(), service.stop.clone());
+    let keys = guard.clone();
+    let has_keys = move || std::future::ready(keys.is_ready().then_some(()).ok_or(()));
+    health.not_ready(part, "not checked yet");
+    service.tasks.spawn("signing keys", runtime::poll_readiness(part, health, stop.clone(), has_keys));
+
+    // The server does not wait for the schema, so that a client gets an error instead of no response.
+    service.tasks.spawn("grpc", serve(api, guard, listener, timeout_ms, service.schema.clone(), stop));
+}
+
+async fn serve<S>(
     api: S,
     guard: Guard,
     listener: TcpListener,
     timeout_ms: u64,
+    schema: Schema,
     shutdown: CancellationToken,
-) -> Result<(), E>
+) -> Result<(), Error>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+    S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
     S: NamedService + Clone + Send + Sync + 'static,
-    E: From<std::io::Error> + From<tonic::transport::Error> + From<tonic_reflection::server::Error>,
 {
     tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -46,6 +90,11 @@ where
             .with_service_name(S::NAME)
             .with_service_name(tonic_health::pb::health_server::SERVICE_NAME)
     };
+    let require_schema = move |request: tonic::Request<()>| match schema.verdict() {
+        Ok(()) => Ok(request),
+        Err(outdated) => Err(Status::unavailable(outdated.to_string())),
+    };
+
     let server = grpc::server(Duration::from_millis(timeout_ms))
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
@@ -53,7 +102,7 @@ where
         .add_service(
             reflection().with_service_name("grpc.reflection.v1alpha.ServerReflection").build_v1alpha()?,
         )
-        .add_service(api);
+        .add_service(InterceptedService::new(api, require_schema));
     let stopped = grpc::shutdown_signal::<S>(reporter, shutdown);
     match guard.tls() {
         Some(tls) => server.serve_with_incoming_shutdown(with_tls(listener, tls.into()), stopped).await?,

@@ -72,8 +72,8 @@ impl Program {
             Command::Migrate { service_role, outbox_role } => {
                 let grants = service_role
                     .zip(outbox_role)
-                    .map(|(service, owner)| outbox::grant_roles_sql(&service, &owner));
-                database::migrate_and_grant(&self.database, self.migrations, grants.as_deref())
+                    .map(|(service, owner)| outbox::install::grant_roles_sql(&service, &owner));
+                database::migrate_at(&self.database, self.migrations, grants.as_deref())
                     .await
                     .context("migrate")
             }

@@ -2,35 +2,39 @@
 
 use std::time::Duration;
 
-use auth::Guard;
+use database::Migration;
 use outbox::{Wake, WakeOptions};
 use runtime::{AdminOptions, Health, Supervisor, serve_admin};
 use sea_orm::DatabaseConnection;
 use tokio_util::sync::CancellationToken;
 
+use crate::schema::{self, Schema};
+
 /// The state that a service's tasks share.
 pub struct Service {
     /// The connection pool.
     pub db: DatabaseConnection,
-    /// The supervisor that runs the service's tasks. If one task fails, the supervisor stops the others.
-    pub tasks: Supervisor,
     /// Wakes the publishers. Call it after a commit that appended events.
     pub new_events: Wake,
     /// The token that stops the service's tasks. It is cancelled at shutdown, and when the consumer has finished.
     pub stop: CancellationToken,
-    /// The setting `consumer.isolate_failures`.
-    #[doc(hidden)]
-    pub isolates_failures: bool,
+    /// A task that is spawned here, instead of with [`Self::spawn`], does not wait for the schema.
+    pub(crate) tasks: Supervisor,
     pub(crate) health: Health,
+    pub(crate) schema: Schema,
 }
 
 impl Service {
-    /// Opens the connection pool and starts the common tasks. One task serves the admin port, and another checks that
-    /// the database is reachable. If `outbox.notify` is set, a third notifies the publishers of new events.
+    /// Opens the connection pool and starts the common tasks. They serve the admin port, check that the database is
+    /// reachable, and notify the publishers of new events if `outbox.notify` is set.
+    ///
+    /// The service is not ready until its database has all of `migrations`. Meanwhile, it names `{program} migrate`.
     ///
     /// # Errors
     /// Returns an error if the database settings are invalid.
     pub async fn start(
+        program: &'static str,
+        migrations: Vec<Migration>,
         database: &database::Options,
         admin: &AdminOptions,
         outbox: &WakeOptions,
@@ -38,25 +42,36 @@ impl Service {
     ) -> Result<Self, database::Error> {
         let db = database::connect_for_lookups(database).await?;
         let (health, new_events, stop) = (Health::default(), Wake::default(), shutdown.child_token());
+        let schema = Schema::default();
         health.not_ready("start-up", "the service is starting");
+        health.not_ready(schema::HEALTH_PART, "not checked yet");
 
         let mut tasks = Supervisor::new(shutdown);
         tasks.spawn("admin", serve_admin(admin.address, health.clone(), stop.clone()));
         let ping = database::pinger(db.clone(), database);
         tasks.spawn("readiness", runtime::poll_readiness("database", health.clone(), stop.clone(), ping));
+        let check = schema.clone().check(program, migrations, db.clone(), health.clone(), stop.clone());
+        tasks.spawn("schema", check);
         if outbox.notify {
-            tasks.spawn("notify", outbox::notify(db.clone(), new_events.clone(), stop.clone()));
+            tasks.spawn("notify", outbox::wake::notify(db.clone(), new_events.clone(), stop.clone()));
         }
-        Ok(Self { db, tasks, new_events, stop, isolates_failures: false, health })
+        Ok(Self { db, new_events, stop, tasks, health, schema })
     }
 
-    /// Keeps the service unready until `guard` can verify tokens.
-    pub fn require_signing_keys(&mut self, guard: &Guard) {
-        let guard = guard.clone();
-        let check = move || std::future::ready(guard.is_ready().then_some(()).ok_or(()));
-        let (part, health) = ("signing keys (auth.jwks)", self.health.clone());
-        health.not_ready(part, "not checked yet");
-        self.tasks.spawn("signing keys", runtime::poll_readiness(part, health, self.stop.clone(), check));
+    /// Runs `task` once the database has all migrations. If one task fails, the others are stopped.
+    pub fn spawn<E>(&mut self, name: &'static str, task: impl Future<Output = Result<(), E>> + Send + 'static)
+    where
+        E: std::error::Error + Send + Sync + 'static,
+    {
+        let (schema, stop) = (self.schema.clone(), self.stop.clone());
+        // Without the box, the future below would hold two copies of a large task's state.
+        let task = Box::pin(task);
+        self.tasks.spawn(name, async move {
+            match stop.run_until_cancelled(schema.until_current()).await {
+                Some(()) => task.await,
+                None => Ok(()),
+            }
+        });
     }
 
     /// Marks start-up as complete, waits until all tasks have ended, and then closes the connection pool.

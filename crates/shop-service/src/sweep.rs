@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use database::internal::{database_error, is_lock_error, lets_event_wait};
+use database::errors::{database_error, is_lock_error, lets_event_wait};
 use events::OrderId;
 
 const SKIP_FOR: Duration = Duration::from_secs(15);
-/// The rest is left to the next sweep. This bounds a sweep's time, and the number of skipped orders.
+/// Maximum statements in one sweep, which limits its time and the skipped orders. The next sweep handles the rest.
 const MAX_ATTEMPTS: u32 = 100;
 
 /// Bisects the orders of a failed sweep, and remembers the refused ones for later sweeps.

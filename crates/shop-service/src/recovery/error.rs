@@ -1,12 +1,10 @@
 //! The error of the restore check and of the check that events flow.
 
-use messaging::ApplyError;
+use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
 
-/// The reason why a restore check, or a check that events are flowing ([`progress::Probe`]), did not finish. Both
-/// checks are safe to run again.
+/// The reason why a restore check, or a check that events are flowing, did not finish. Both are safe to run again.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A query failed.
     #[error("database error")]
@@ -35,8 +33,8 @@ pub enum Error {
         "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
     )]
     PartialRestore,
-    /// A check that events are flowing through the shop ([`progress::Probe`]) timed out. The string names the outbox,
-    /// consumer or other service that did not catch up.
+    /// A [`Probe`](super::progress::Probe) timed out. The string names the outbox, consumer or other service that did
+    /// not catch up.
     #[error("still waiting for {0}")]
     Stalled(&'static str),
 }

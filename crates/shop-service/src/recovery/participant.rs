@@ -1,40 +1,24 @@
 //! A service's database and topics.
 
-use messaging::{ConsumerOptions, Group, KafkaOptions, Offsets, RangeReader};
+use messaging::{KafkaOptions, Offsets, consumer::ConsumerOptions, group::Group, reader::RangeReader};
 use sea_orm::DatabaseConnection;
 
 use super::Error;
 
-/// A shop service as this crate sees it: its database, its input topics, and the one output topic to which its outbox
-/// publishes.
+/// A shop service's database, its input topics, and the one output topic to which its outbox publishes.
 #[derive(Clone)]
-pub struct Service {
-    pub(super) name: &'static str,
-    pub(super) db: DatabaseConnection,
-    pub(super) kafka: KafkaOptions,
-    pub(super) consumer: ConsumerOptions,
-    pub(super) output_topic: String,
+pub struct Participant {
+    /// The consumer's name in the inbox.
+    pub(crate) name: &'static str,
+    pub(crate) db: DatabaseConnection,
+    pub(crate) kafka: KafkaOptions,
+    pub(crate) consumer: ConsumerOptions,
+    /// The setting `consumer.isolate_failures`.
+    pub(crate) isolates_failures: bool,
+    pub(crate) output_topic: String,
 }
 
-impl Service {
-    /// Creates the description of a service. `name` is the consumer's name in the inbox.
-    #[must_use]
-    pub fn new(
-        name: &'static str,
-        db: &DatabaseConnection,
-        kafka: &KafkaOptions,
-        consumer: &ConsumerOptions,
-        output_topic: &str,
-    ) -> Self {
-        Self {
-            name,
-            db: db.clone(),
-            kafka: kafka.clone(),
-            consumer: consumer.clone(),
-            output_topic: output_topic.to_owned(),
-        }
-    }
-
+impl Participant {
     pub(super) fn output(&self) -> &[String] {
         std::slice::from_ref(&self.output_topic)
     }
@@ -42,7 +26,12 @@ impl Service {
     /// Whether any committed input record lies between `from` and `to`. A gap between the offsets does not prove that
     /// such a record exists. Transaction markers, aborted records and expired records also take up offsets, and a
     /// consumer never commits those offsets.
-    pub(super) async fn has_input_between(&self, group: &Group, from: &Offsets, to: &Offsets) -> Result<bool, Error> {
+    pub(super) async fn has_input_between(
+        &self,
+        group: &Group,
+        from: &Offsets,
+        to: &Offsets,
+    ) -> Result<bool, Error> {
         let from = group.starts(&self.consumer.topics).await?.zip(from, i64::max);
         for topic in &self.consumer.topics {
             if RangeReader::new(&self.kafka, topic, &from, to).next_batch().await?.is_some() {

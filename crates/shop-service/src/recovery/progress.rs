@@ -11,13 +11,13 @@
 
 use std::time::Duration;
 
-use messaging::{Group, Offsets};
+use messaging::{Offsets, group::Group};
 use sea_orm::DbErr;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::recovery::{Error, Service, restore::Fence};
+use crate::recovery::{Error, Participant, restore::Fence};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,7 +29,7 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(80);
 /// case, the wait for the consumer reads the gap between those offsets once every `READ_EVERY` polls.
 const READ_EVERY: u64 = 10;
 
-fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
+fn report_group(service: &Participant, name: &str) -> Result<Group, Error> {
     Ok(Group::new(&service.kafka, &format!("brew.answered.{name}"))?)
 }
 
@@ -40,7 +40,7 @@ fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
 /// # Errors
 /// Returns an error if the Kafka client settings are invalid.
 pub async fn report<F>(
-    service: Service,
+    service: Participant,
     is_backlogged: impl Fn() -> F,
     shutdown: CancellationToken,
 ) -> Result<(), Error>
@@ -82,7 +82,7 @@ impl Probe {
     ///
     /// # Errors
     /// Returns an error if the Kafka client settings are invalid.
-    pub fn new(service: Service, peers: &[&'static str]) -> Result<Self, Error> {
+    pub fn new(service: Participant, peers: &[&'static str]) -> Result<Self, Error> {
         let peers = peers
             .iter()
             .map(|name| Ok((*name, report_group(&service, name)?)))
@@ -129,7 +129,7 @@ async fn wait_for<T>(stage: &'static str, wait: impl Future<Output = Result<T, E
 
 /// The two places where events can queue up in one service: its consumer group and its outbox.
 struct Stages {
-    service: Service,
+    service: Participant,
     group: Group,
     /// The offsets that the last [`Self::await_consumer`] call returned. The consumer has processed all records below
     /// them.
@@ -137,7 +137,7 @@ struct Stages {
 }
 
 impl Stages {
-    fn new(service: Service) -> Result<Self, Error> {
+    fn new(service: Participant) -> Result<Self, Error> {
         let group = Group::new(&service.kafka, &service.consumer.group)?;
         Ok(Self { service, group, consumed: Offsets::default() })
     }
@@ -165,7 +165,7 @@ impl Stages {
     /// the wait, returns an error if the database has not been compared with Kafka since its last restart or restore.
     async fn await_outbox(&self) -> Result<(), Error> {
         let (db, started) = (&self.service.db, Instant::now());
-        while database::with_timeout(outbox::has_pending_older_than(db, started.elapsed())).await? {
+        while database::with_timeout(outbox::admin::has_pending_older_than(db, started.elapsed())).await? {
             sleep(POLL_INTERVAL).await;
         }
         Ok(Fence::Required.check(db).await?)

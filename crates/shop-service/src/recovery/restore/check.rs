@@ -3,20 +3,26 @@
 
 use std::collections::BTreeSet;
 
-use database::internal::lets_event_wait;
+use database::errors::{database_error, lets_event_wait};
 use events::{Envelope, Event, Place};
-use inbox::{Accepted, Arrival};
-use messaging::{ApplyError, DeadLetter, DeadLetters, Delivery, Group, Offsets, RangeReader, Received};
+use inbox::{Accepted, Arrival, holds::record_dead_letter};
+use messaging::{
+    Offsets, Received,
+    consumer::{ApplyError, ErrorKind},
+    dead_letter::{DeadLetter, DeadLetters},
+    group::Group,
+    reader::RangeReader,
+};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionTrait};
 use telemetry::Reason;
 
 use super::{
-    Isolation, Rebuild,
+    Delivery, Rebuild,
     checkpoint::inherited_dead_letter_offsets,
     deferred::Deferred,
     store::{self, State, record_finding},
 };
-use crate::recovery::{Error, Service};
+use crate::recovery::{Error, Participant};
 
 /// Identifies a record by its position and its outbox id. The position alone is ambiguous, because offsets are reused
 /// if a topic is deleted and created again.
@@ -45,11 +51,9 @@ enum Replayed {
 }
 
 pub(super) struct Check<'a, R: Rebuild> {
-    pub(super) service: &'a Service,
+    pub(super) service: &'a Participant,
     pub(super) group: &'a Group,
     pub(super) rebuild: &'a R,
-    /// `None` unless the consumer isolates failures.
-    pub(super) isolation: Option<Isolation<R>>,
     pub(super) state: &'a State,
     /// Whether to replay the input topics to their end. If false, the replay stops at the group's committed offsets.
     pub(super) replay_to_end: bool,
@@ -57,7 +61,7 @@ pub(super) struct Check<'a, R: Rebuild> {
 
 impl<R: Rebuild> Check<'_, R> {
     pub(super) async fn run(&self) -> Result<(), Error> {
-        let Service { kafka, consumer, output_topic, .. } = self.service;
+        let Participant { kafka, consumer, output_topic, .. } = self.service;
         let topics = [&consumer.topics, self.service.output()].concat();
         let committed = self.group.committed(&consumer.topics).await?.offsets;
         let ends = self.group.ends(&topics).await?;
@@ -150,7 +154,7 @@ impl<R: Rebuild> Check<'_, R> {
                         store::record_adopted(&tx, event).await?;
                     }
                 }
-                Err(ApplyError::Data(reason)) => {
+                Err(ApplyError { kind: ErrorKind::Data, reason, .. }) => {
                     savepoint.rollback().await?;
                     let finding = format!("cannot restore {}: {}", event.envelope.event_type, reason.text());
                     record_finding(&tx, &event.envelope.aggregate_id, &finding).await?;
@@ -220,7 +224,7 @@ impl<R: Rebuild> Check<'_, R> {
         records.retain(|record| !is_dead(record) && !deferred.has_key_of(record));
 
         if !matches!(self.try_apply(&tx, &records, committed).await?, Replayed::Applied) {
-            if self.isolation.is_some() {
+            if self.service.isolates_failures {
                 // Otherwise, each event that needs a locked row would wait for the whole timeout again.
                 tx.execute_unprepared("set local lock_timeout = '10ms'").await?;
             }
@@ -256,7 +260,7 @@ impl<R: Rebuild> Check<'_, R> {
             Replayed::Failing(reason) if is_consumed || R::HAS_OUTSIDE_EFFECTS => {
                 let key = record.aggregate().unwrap_or_default();
                 let message = format!("cannot replay {} with the key {key:?}: {reason}", record.place());
-                Err(ApplyError::Unavailable(Reason::plain(message)).into())
+                Err(ApplyError::unavailable(Reason::plain(message)).into())
             }
             Replayed::Failing(_) => {
                 deferred.insert(record);
@@ -315,18 +319,16 @@ impl<R: Rebuild> Check<'_, R> {
         events: &[(&Envelope, &Event)],
     ) -> Result<Replayed, Error> {
         if let Err(error) = self.rebuild.replay(savepoint, events).await {
-            let would_wait = self.isolation.and_then(|find| find(&error)).is_some_and(lets_event_wait);
-            return match error.into() {
-                ApplyError::Conflict(reason) | ApplyError::Data(reason) | ApplyError::Unavailable(reason)
-                    if would_wait =>
-                {
-                    Ok(Replayed::Failing(reason))
-                }
-                ApplyError::Data(reason) => Ok(Replayed::Invalid(reason.text().to_owned())),
-                other => Err(other.into()),
+            let would_wait =
+                self.service.isolates_failures && database_error(&error).is_some_and(lets_event_wait);
+            let error: ApplyError = error.into();
+            return match error.kind {
+                _ if would_wait => Ok(Replayed::Failing(error.reason)),
+                ErrorKind::Data => Ok(Replayed::Invalid(error.reason.text().to_owned())),
+                _ => Err(error.into()),
             };
         }
-        if self.isolation.is_none() {
+        if !self.service.isolates_failures {
             return Ok(Replayed::Applied);
         }
 
@@ -348,14 +350,9 @@ impl<R: Rebuild> Check<'_, R> {
             && let Some(aggregate) = record.aggregate()
             && !store::is_decided(tx, &record.place()).await?
         {
-            inbox::record_dead_letter(
-                tx,
-                self.service.name,
-                Some(&inbox::internal::stored_text_in(tx, aggregate).await?),
-                &record.first_place(),
-                record.outbox_id(),
-            )
-            .await?;
+            let place = record.first_place();
+            record_dead_letter(tx, self.service.name, Some(aggregate), &place, None, record.outbox_id())
+                .await?;
         }
         Ok(())
     }

@@ -4,9 +4,9 @@
 //! for the dead-letter topics too. Every dead letter below those offsets belongs to a record below the checkpoint, so
 //! the check need not read it.
 
-use messaging::{Group, Offsets};
+use messaging::{Offsets, group::Group};
 
-use crate::recovery::{Error, Service};
+use crate::recovery::{Error, Participant};
 
 /// The ends of the dead-letter topics, and the ends of the input topics just afterwards. All of those dead letters
 /// belong to records below `inputs`.
@@ -25,7 +25,7 @@ impl Checkpoints {
     /// Returns the checkpoint that follows `previous`.
     pub(super) async fn next(
         &mut self,
-        service: &Service,
+        service: &Participant,
         group: &Group,
         previous: Option<&Offsets>,
     ) -> Result<Offsets, Error> {
@@ -60,7 +60,7 @@ impl Checkpoints {
 /// Returns the dead-letter offsets of `previous`, for a new checkpoint with the input offsets `consumed`. Returns none
 /// if an input offset has moved backwards, which happens when an operator resets the group.
 pub(super) fn inherited_dead_letter_offsets(
-    service: &Service,
+    service: &Participant,
     previous: Option<&Offsets>,
     consumed: &Offsets,
 ) -> Offsets {
@@ -76,7 +76,7 @@ pub(super) fn inherited_dead_letter_offsets(
 
 #[cfg(test)]
 mod tests {
-    use messaging::{ConsumerOptions, KafkaOptions};
+    use messaging::{KafkaOptions, consumer::ConsumerOptions};
 
     use super::*;
 
@@ -90,8 +90,14 @@ mod tests {
             batch_wait_ms: 0,
             dead_letter_aggregates_wait: false,
         };
-        let service =
-            Service::new("billing", &Default::default(), &KafkaOptions::new("none"), &consumer, "bills");
+        let service = Participant {
+            name: "billing",
+            db: Default::default(),
+            kafka: KafkaOptions::new("none"),
+            consumer,
+            isolates_failures: false,
+            output_topic: "bills".to_owned(),
+        };
         let dead_letters = ("orders.billing.dlq", 0, 3);
         let previous = Offsets::from_iter([("orders", 0, 10), ("bills", 0, 99), dead_letters]);
         let inherited = |consumed| {

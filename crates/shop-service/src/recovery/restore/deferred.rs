@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use messaging::{ApplyError, ConsumerOptions, Group, Received, internal::TopicPartition};
+use messaging::{
+    Received, TopicPartition,
+    consumer::{ApplyError, ConsumerOptions},
+    group::Group,
+};
 use telemetry::Reason;
 
 use crate::recovery::Error;
@@ -44,7 +48,7 @@ impl Deferred {
             return Ok(());
         }
         if group.assigned_topics(&consumer.group).await?.is_none() {
-            return Err(ApplyError::Unavailable(Reason::plain("the consumer group is rebalancing")).into());
+            return Err(ApplyError::unavailable(Reason::plain("the consumer group is rebalancing")).into());
         }
         tokio::time::sleep(COMMIT_DELAY).await;
 
@@ -53,7 +57,7 @@ impl Deferred {
             if *offset < committed.get(topic, *partition) {
                 let message =
                     format!("the consumer has passed the failing record {topic}/{partition}/{offset}");
-                return Err(ApplyError::Unavailable(Reason::plain(message)).into());
+                return Err(ApplyError::unavailable(Reason::plain(message)).into());
             }
         }
         Ok(())

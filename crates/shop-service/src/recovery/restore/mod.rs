@@ -25,11 +25,12 @@
 mod check;
 mod checkpoint;
 mod deferred;
+mod delivery;
 mod monitor;
 mod rebuild;
 mod store;
 
+pub use delivery::Delivery;
 pub use monitor::Monitor;
-use rebuild::Isolation;
 pub use rebuild::Rebuild;
-pub use store::{Fence, is_fenced, record_finding};
+pub use store::{Fence, record_finding};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use messaging::{ConsumeMode, Group};
+use messaging::{consumer::ConsumeMode, group::Group};
 use opentelemetry::KeyValue;
 use telemetry::{catalogue, metrics};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::{Isolation, Rebuild, check, checkpoint::Checkpoints, store};
-use crate::recovery::{Error, Service};
+use super::{Rebuild, check::Check, checkpoint::Checkpoints, store};
+use crate::recovery::{Error, Participant};
 
 /// How often the monitor checks whether the database was restarted or restored. A failed restore check is retried at
 /// the same interval.
@@ -20,56 +20,37 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// which holds the Kafka offsets at which the next check starts reading.
 #[derive(Clone)]
 pub struct Monitor {
-    service: Service,
+    service: Participant,
     mode: ConsumeMode,
     has_passed: watch::Sender<bool>,
 }
 
 impl Monitor {
     /// Creates a monitor. `mode` must be the mode of the service's consumer.
-    #[must_use]
-    pub fn new(service: Service, mode: ConsumeMode) -> Self {
+    pub(crate) fn new(service: Participant, mode: ConsumeMode) -> Self {
         Self { service, mode, has_passed: watch::Sender::new(false) }
     }
 
+    /// The service whose database is checked.
+    #[must_use]
+    pub fn participant(&self) -> Participant {
+        self.service.clone()
+    }
+
     /// Waits until this process has seen the restore check pass once. Call it at start-up, so that the first
-    /// transactions are not refused by [`Fence::begin`].
+    /// transactions are not refused by [`Fence::begin`](super::Fence::begin).
     pub async fn passed(&self) {
         // The wait cannot fail, because `self` holds the sender and so keeps the channel open.
         let _open = self.has_passed.subscribe().wait_for(|passed| *passed).await.is_ok();
     }
 
-    /// Runs until `shutdown`. Failures are logged and retried.
-    ///
-    /// # Errors
-    /// Returns an error if the Kafka client settings are invalid.
-    pub async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
-        self.monitor(rebuild, None, shutdown).await
-    }
-
-    /// Runs as [`Self::run`] does, for a service with the setting `consumer.isolate_failures`.
-    #[doc(hidden)]
-    pub async fn run_with_isolation<R: Rebuild<Error: std::error::Error + 'static>>(
-        self,
-        rebuild: R,
-        isolates_failures: bool,
-        shutdown: CancellationToken,
-    ) -> Result<(), Error> {
-        let isolation: Isolation<R> = |error| database::internal::database_error(error);
-        self.monitor(rebuild, isolates_failures.then_some(isolation), shutdown).await
-    }
-
-    async fn monitor<R: Rebuild>(
-        self,
-        rebuild: R,
-        isolation: Option<Isolation<R>>,
-        shutdown: CancellationToken,
-    ) -> Result<(), Error> {
+    /// Runs until `shutdown`. Failures are logged and retried, unless the Kafka client settings are invalid.
+    pub(crate) async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
         let group = Group::new(&self.service.kafka, &self.service.consumer.group)?;
         let (mut checkpoints, mut checkpoint_due) = (Checkpoints::default(), Instant::now());
         let monitor = async {
             loop {
-                match self.poll(&group, &rebuild, isolation, &mut checkpoints, &mut checkpoint_due).await {
+                match self.poll(&group, &rebuild, &mut checkpoints, &mut checkpoint_due).await {
                     Ok(()) | Err(Error::Superseded) => {}
                     Err(error) => tracing::warn!(
                         error = %database::reason(&error),
@@ -87,7 +68,6 @@ impl Monitor {
         &self,
         group: &Group,
         rebuild: &R,
-        isolation: Option<Isolation<R>>,
         checkpoints: &mut Checkpoints,
         checkpoint_due: &mut Instant,
     ) -> Result<(), Error> {
@@ -106,7 +86,7 @@ impl Monitor {
             let is_new =
                 state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
             let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
-            check::Check { service, group, rebuild, isolation, state: &state, replay_to_end }.run().await?;
+            Check { service, group, rebuild, state: &state, replay_to_end }.run().await?;
         }
         self.has_passed.send_replace(true);
 

@@ -1,17 +1,19 @@
 //! What a service supplies to the restore check.
 
 use events::{Envelope, Event};
-use messaging::{ApplyError, Delivery};
-use sea_orm::{DatabaseTransaction, DbErr};
+use messaging::consumer::ApplyError;
+use sea_orm::DatabaseTransaction;
+
+use super::Delivery;
 
 /// The service-specific steps of the restore check.
 pub trait Rebuild: Send + Sync {
-    /// The service's error type. If an error converts to [`ApplyError::Data`], the check calls [`record_finding`] to
-    /// report it to an operator. After any other error, the check is retried.
-    type Error: Into<ApplyError> + Send;
+    /// The service's error type. If an error converts to one of invalid data, the check reports it to an operator with
+    /// [`record_finding`](super::record_finding). After any other error, the check is retried.
+    type Error: std::error::Error + Into<ApplyError> + Send + 'static;
 
     /// A description of the service's data that cannot be rebuilt from Kafka. If the check finds that data was lost, it
-    /// calls [`record_finding`] to show this text to an operator.
+    /// shows this text to an operator.
     const UNRECOVERABLE: &str;
 
     /// Whether applying an input event can have an external effect, such as a call to the payment provider. After a
@@ -45,6 +47,3 @@ pub trait Rebuild: Send + Sync {
         events: &[(&Envelope, &Event)],
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
-
-/// Finds the database error in a service's error, which decides whether the consumer would let the event wait.
-pub(super) type Isolation<R> = fn(&<R as Rebuild>::Error) -> Option<&DbErr>;

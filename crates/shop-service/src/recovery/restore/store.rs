@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 
 use events::Place;
-use messaging::{Delivery, Offsets};
+use messaging::Offsets;
 use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, RuntimeErr, TransactionTrait,
+    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, RuntimeErr,
+    TransactionTrait, Value,
 };
 use uuid::Uuid;
 
-use crate::recovery::{Error, query};
+use super::Delivery;
+use crate::{recovery::Error, statement};
 
 const FENCED: &str = "the database has restarted or been restored, and has not been compared with Kafka yet";
 
@@ -26,7 +28,6 @@ pub(super) struct State {
 
 /// Stops a transaction from acting on a database that has not passed the restore check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fence {
     /// The check must have passed. Use this in a process that runs a [`Monitor`](super::Monitor).
     Required,
@@ -39,29 +40,29 @@ impl Fence {
     /// Begins a transaction, provided that the database has passed the restore check since its last restart or restore.
     ///
     /// # Errors
-    /// If the restore check has not passed, returns a retryable error. [`is_fenced`] recognises that error. Also
-    /// returns an error if a query fails.
+    /// Returns a retryable error if the restore check has not passed. Also returns an error if a query fails.
     pub async fn begin(self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
         let tx = db.begin().await?;
         self.check(&tx).await?;
         Ok(tx)
     }
 
-    pub(crate) async fn check(self, db: &impl ConnectionTrait) -> Result<(), DbErr> {
-        let passed = query(
-            db,
-            "select 1 where coalesce(restore_check_passed(), $1)",
-            [(self == Self::Optional).into()],
-        )
-        .await?;
-        if passed.is_empty() { Err(DbErr::Exec(RuntimeErr::Internal(FENCED.to_owned()))) } else { Ok(()) }
+    /// Whether [`Self::begin`] would allow a transaction.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn is_open(self, db: &impl ConnectionTrait) -> Result<bool, DbErr> {
+        let sql = "select 1 where coalesce(restore_check_passed(), $1)";
+        Ok(!query(db, sql, [(self == Self::Optional).into()]).await?.is_empty())
     }
-}
 
-/// Whether `error` means that [`Fence::begin`] refused a transaction because the restore check has not passed.
-#[must_use]
-pub fn is_fenced(error: &DbErr) -> bool {
-    matches!(error, DbErr::Exec(RuntimeErr::Internal(message)) if message == FENCED)
+    pub(crate) async fn check(self, db: &impl ConnectionTrait) -> Result<(), DbErr> {
+        if self.is_open(db).await? {
+            Ok(())
+        } else {
+            Err(DbErr::Exec(RuntimeErr::Internal(FENCED.to_owned())))
+        }
+    }
 }
 
 /// Stores a finding, which is a note about something that could not be recovered. `brewctl reconcile` shows the
@@ -200,4 +201,13 @@ pub(super) async fn record_adopted(
 pub(super) async fn is_decided(tx: &DatabaseTransaction, origin: &Place) -> Result<bool, DbErr> {
     let sql = "select 1 from dead_letter_decisions where origin = $1";
     Ok(!query(tx, sql, [origin.to_string().into()]).await?.is_empty())
+}
+
+/// Runs one statement with a client-side timeout, so that it cannot hang if the server becomes unreachable.
+async fn query<const N: usize>(
+    db: &impl ConnectionTrait,
+    sql: &str,
+    values: [Value; N],
+) -> Result<Vec<QueryResult>, DbErr> {
+    database::with_timeout(db.query_all_raw(statement(sql, values))).await
 }
