@@ -5,14 +5,13 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::{Envelope, Event};
-use messaging::{ApplyError, Consumption, Tally};
+use messaging::consumer::Consumption;
 use outbox::Wake;
 use runtime::seeded::{Bug, seeded};
 use sea_orm::DatabaseTransaction;
-use shop_service::Apply;
-use telemetry::Reason;
+use shop_service::consumer::{Apply, Work};
 
-use crate::app;
+use crate::{app, tally::Tally};
 
 pub(crate) struct Handler {
     pub(crate) topic: String,
@@ -29,10 +28,8 @@ impl Apply for Handler {
         envelope.outbox_id.0 % 5 == 0 && seeded(Bug::SwallowsEvents)
     }
 
-    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        let work = app::apply(tx, &self.topic, batch.events, batch.after_conflict).await?;
-        let conflict = || ApplyError::Conflict(Reason::plain("the stock changed concurrently"));
-        Ok(work.ok_or_else(conflict)?.report(&batch))
+    async fn apply(&self, tx: &DatabaseTransaction, batch: &Batch<'_, Event>) -> Result<Work, Failure> {
+        Ok(app::apply(tx, &self.topic, batch.events, batch.after_conflict).await?)
     }
 
     fn committed(&self, appended_events: usize, outcomes: &[Outcome<'_>]) {
@@ -40,7 +37,7 @@ impl Apply for Handler {
             self.new_events.wake();
         }
         for outcome in outcomes {
-            self.tally.count(outcome.envelope, outcome.place, outcome.accepted.is_new(), self.print_records);
+            self.tally.count(outcome, self.print_records);
         }
     }
 

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     Error,
-    app::{get_stock, list_stock, restock_as},
+    app::{get_stock, list_stock, restock},
 };
 
 const MAX_QUANTITY: i32 = 1_000_000;
@@ -64,7 +64,7 @@ impl InventoryService for Inventory {
         }
         let _permit = self.gate.enter().await.map_err(Error::from)?;
         let available =
-            restock_as(caller.operator_name(), &self.db, &sku, body.quantity, &body.idempotency_key).await?;
+            restock(&self.db, &sku, body.quantity, &body.idempotency_key, caller.operator_name()).await?;
         Ok(Response::new(RestockResponse { level: Some(level(sku, available)) }))
     }
 }

@@ -1,13 +1,7 @@
 //! The `inventory-service` program.
 
-use std::sync::Arc;
-
 use clap::Parser;
-use inventory_service::{
-    Options,
-    internal::{load, run},
-    migrations,
-};
+use inventory_service::{Options, migrations, serve, settings};
 use shop_service::Program;
 
 /// Uses jemalloc for speed. The allocator matters here, because each consumed record needs about 30 small allocations.
@@ -36,8 +30,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let config = load(args.common.config.as_deref())?;
-    let settings = &config.base;
+    let settings = settings::load(args.common.config.as_deref())?;
     let program = Program {
         name: "inventory-service",
         database: settings.database.clone(),
@@ -45,10 +38,6 @@ async fn main() -> anyhow::Result<()> {
         admin: settings.admin.address,
         drain_grace_ms: settings.drain_grace_ms,
     };
-    let serve = async |shutdown| {
-        let guard = auth::Guard::for_listener(&config.security, config.base.grpc.address).await?;
-        let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
-        Ok(run(config, guard, options, Arc::default(), shutdown).await?)
-    };
-    program.run(args.common, serve).await
+    let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
+    program.run(args.common, async |shutdown| serve(settings, options, shutdown).await.map(drop)).await
 }

@@ -5,15 +5,20 @@ use std::sync::Arc;
 
 use auth::Guard;
 use database::Gate;
-use messaging::{ConsumeMode, Tally};
+use messaging::consumer::ConsumeMode;
 use proto::inventory::v1::inventory_service_server::InventoryServiceServer;
-use shop_service::recovery::restore::Monitor;
 use runtime::grpc::MAX_REQUEST_BYTES;
-use shop_service::{Apply, Service, Subscription, serve_grpc};
-use tokio::net::TcpListener;
+use shop_service::{
+    Service,
+    consumer::{Apply, Subscription},
+    grpc,
+    recovery::progress,
+};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, app::Rebuilder, consumer::Handler, grpc::Inventory, internal::Config};
+use crate::{
+    app::Rebuilder, consumer::Handler, grpc::Inventory, settings::Settings, store::migrations, tally::Tally,
+};
 
 /// The options that come from the command line.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,48 +29,44 @@ pub struct Options {
     pub print_records: bool,
 }
 
-/// Runs the service until `shutdown`, and counts the consumed events in `tally`.
-pub async fn run(
-    config: Config,
-    guard: Guard,
+/// Runs the service until `shutdown`, and returns the numbers of consumed events.
+///
+/// # Errors
+/// Returns an error if the settings cannot be used, or if a task fails.
+pub async fn serve(
+    settings: Settings,
     options: Options,
-    tally: Arc<Tally>,
     shutdown: CancellationToken,
-) -> Result<(), Error> {
-    let settings = config.base;
-    let listener = TcpListener::bind(settings.grpc.address).await?;
-    let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
-    service.isolates_failures = config.isolate_failures;
+) -> anyhow::Result<Arc<Tally>> {
+    let Settings { database, admin, outbox, kafka, consumer, inbox, .. } = settings;
+    let guard = Guard::for_listener(&settings.auth, &settings.tls, settings.grpc.address).await?;
+    let listener = grpc::bind(settings.grpc.address).await?;
+    let mut service =
+        Service::start(Handler::NAME, migrations(), &database, &admin, &outbox, shutdown).await?;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.inventory);
-    let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
 
-    let recovery = shop_service::recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
-    let restore_check = Monitor::new(recovery.clone(), mode);
+    let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
+    let subscription = Subscription { kafka, consumer, inbox, output_topic: topic.clone(), mode };
+    let tally = Arc::new(Tally::default());
     let handler = Handler {
         topic: topic.clone(),
         new_events: service.new_events.clone(),
         tally: Arc::clone(&tally),
         print_records: options.print_records,
     };
-    let subscription =
-        Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
-    service.consume(subscription, restore_check.clone(), handler).await?;
-    let check = restore_check.run_with_isolation(Rebuilder { topic }, config.isolate_failures, stop.clone());
-    service.tasks.spawn("restore check", check);
+    let restore_check = subscription.start(&mut service, handler, Rebuilder { topic }).await?;
     if mode == ConsumeMode::Forever {
         let has_backlog = || async { Ok(false) };
-        service.tasks.spawn("progress", shop_service::recovery::progress::report(recovery, has_backlog, stop.clone()));
+        service.spawn("progress", progress::report(restore_check.participant(), has_backlog, stop));
     }
 
-    let inventory =
-        Inventory { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &settings.database) };
+    let inventory = Inventory { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &database) };
     let api = InventoryServiceServer::new(inventory).max_decoding_message_size(MAX_REQUEST_BYTES);
-    service.require_signing_keys(&guard);
-    service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
+    grpc::start(&mut service, api, guard, listener, settings.grpc.timeout_ms);
 
     service.run(settings.drain_grace_ms).await?;
     if options.print_records {
         tally.print();
     }
-    Ok(())
+    Ok(tally)
 }

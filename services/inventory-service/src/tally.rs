@@ -1,11 +1,11 @@
-//! Counts the events that a consumer has applied, skipped or dead-lettered.
+//! Counts the events that the consumer has applied, skipped or dead-lettered.
 
 use std::{
     io::Write,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use events::{Envelope, Place};
+use brew_outbox::consumer::Outcome;
 
 /// A consumer's running totals.
 #[derive(Debug, Default)]
@@ -19,12 +19,10 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts one event. `new` is true if the event was applied and false if it was a duplicate. `None` means that an
-    /// earlier dead letter blocks the event's aggregate. Such an event is not counted.
-    ///
-    /// If `print` is set, also writes an `INSERT` or `DUP` line to standard output.
-    pub fn count(&self, envelope: &Envelope, place: &Place, new: Option<bool>, print: bool) {
-        let Some(new) = new else { return };
+    /// Counts one event, unless an earlier dead letter blocks its aggregate. If `print` is set, also writes an `INSERT`
+    /// or `DUP` line to standard output.
+    pub(crate) fn count(&self, Outcome { envelope, place, accepted, .. }: &Outcome<'_>, print: bool) {
+        let Some(new) = accepted.is_new() else { return };
         let count = if new { &self.inserted } else { &self.skipped };
         count.fetch_add(1, Relaxed);
         if print {
@@ -42,7 +40,7 @@ impl Tally {
     }
 
     /// Prints the totals on one line of standard output.
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         let (inserted, skipped) = (self.inserted.load(Relaxed), self.skipped.load(Relaxed));
         let dead = self.dead_letters.load(Relaxed);
         let mut line =

@@ -5,7 +5,7 @@ use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::Event;
 use outbox::Wake;
 use sea_orm::DatabaseTransaction;
-use shop_service::Apply;
+use shop_service::consumer::{Apply, Work};
 
 use crate::app;
 
@@ -20,8 +20,8 @@ impl Apply for Handler {
     /// the outbox.
     const READY_WITHOUT_KAFKA: bool = true;
 
-    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        Ok(app::apply(tx, &self.topic, batch.events).await?.report(&batch))
+    async fn apply(&self, tx: &DatabaseTransaction, batch: &Batch<'_, Event>) -> Result<Work, Failure> {
+        Ok(app::apply(tx, &self.topic, batch.events).await?)
     }
 
     fn committed(&self, appended_events: usize, _outcomes: &[Outcome<'_>]) {

@@ -1,15 +1,15 @@
 //! The service's error type, and its conversion to gRPC statuses and consumer errors.
 
 use brew_outbox::Failure;
-use messaging::ApplyError;
+use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
-use shop_service::internal::{apply_error, database_status, failure};
+use shop_service::errors::{apply_error, database_status, failure};
 use telemetry::Reason;
 use tonic::Status;
 
 use crate::domain::{Invalid, Refused};
 
-/// An error from a use case or from running the service.
+/// An error from a use case.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The request is invalid. Nothing was stored.
@@ -21,6 +21,9 @@ pub enum Error {
     /// The database may have lost orders, so a repeated request might not be recognised. Nothing was stored.
     #[error("the database is being compared with Kafka; try again with the same idempotency key")]
     RestorePending,
+    /// The restore check has not passed, so the order's stored status may be outdated. Nothing was changed.
+    #[error("cancellations wait until the database has been compared with Kafka; try again")]
+    CancellationsWait,
     /// The order's state machine refused the input. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refused),
@@ -30,33 +33,9 @@ pub enum Error {
     /// A database query failed.
     #[error("database error")]
     Database(#[from] DbErr),
-    /// An inbox operation failed.
-    #[error("inbox error")]
-    Inbox(#[from] inbox::Error),
-    /// A Kafka operation failed.
-    #[error(transparent)]
-    Kafka(#[from] messaging::Error),
     /// An outbox operation failed.
     #[error("outbox error")]
     Outbox(#[from] outbox::Error),
-    /// The settings of the in-process relay are inconsistent.
-    #[error(transparent)]
-    Relay(#[from] relay::Error),
-    /// The connection pool cannot be created from the database settings.
-    #[error(transparent)]
-    Connect(#[from] database::Error),
-    /// A task of the service failed.
-    #[error(transparent)]
-    Runtime(#[from] runtime::Error),
-    /// A port cannot be bound.
-    #[error("failed to listen on the port")]
-    Listen(#[from] std::io::Error),
-    /// The gRPC server failed.
-    #[error("the gRPC server failed")]
-    Server(#[from] tonic::transport::Error),
-    /// gRPC reflection cannot read the service's descriptors.
-    #[error("failed to set up gRPC reflection")]
-    Reflection(#[from] tonic_reflection::server::Error),
 }
 
 impl From<Error> for Status {
@@ -66,18 +45,9 @@ impl From<Error> for Status {
             Error::Invalid(_) => Self::invalid_argument(text),
             Error::KeyReused | Error::Refused(_) => Self::failed_precondition(text),
             Error::NoOrder(_) => Self::not_found(text),
-            Error::RestorePending => Self::unavailable(text),
-            Error::Database(source) if shop_service::recovery::restore::is_fenced(source) => restore_check_pending(),
+            Error::RestorePending | Error::CancellationsWait => Self::unavailable(text),
             Error::Database(source) | Error::Outbox(outbox::Error::Append(source)) => database_status(source),
-            Error::Outbox(_)
-            | Error::Inbox(_)
-            | Error::Kafka(_)
-            | Error::Relay(_)
-            | Error::Connect(_)
-            | Error::Runtime(_)
-            | Error::Listen(_)
-            | Error::Server(_)
-            | Error::Reflection(_) => {
+            Error::Outbox(_) => {
                 tracing::error!(error = %database::reason(&error), "internal error");
                 Self::internal("internal error")
             }
@@ -96,13 +66,9 @@ impl From<Error> for ApplyError {
         match error {
             // The event names an unknown order, or has the wrong amount.
             Error::Refused(_) | Error::NoOrder(_) => {
-                Self::Data(Reason::quoting("the event does not fit its order", telemetry::chain(&error)))
+                Self::data(Reason::quoting("the event does not fit its order", telemetry::chain(&error)))
             }
             other => apply_error(&other),
         }
     }
-}
-
-pub(crate) fn restore_check_pending() -> Status {
-    Status::unavailable("cancellations wait until the database has been compared with Kafka; try again")
 }

@@ -11,8 +11,8 @@ use proto::order::v1::{
     ListOrdersRequest, ListOrdersResponse, PlaceOrderRequest, PlaceOrderResponse, WatchOrderRequest,
     WatchOrderResponse, order_service_server::OrderService,
 };
-use shop_service::recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
+use shop_service::recovery::restore::{Fence, Monitor};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
@@ -21,9 +21,8 @@ use tonic::{Request, Response, Status};
 use crate::{
     Error,
     admission::{Admission, overloaded},
-    app::{Placed, cancel_order_as, get_order, list_orders},
+    app::{Placed, cancel_order, get_order, list_orders},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
-    error::restore_check_pending,
     group_commit::GroupCommit,
     restore_wait::{RESTORE_CHECK_WAIT, RestoreWait},
     watches::WatchedOrders,
@@ -51,7 +50,7 @@ pub(crate) struct Orders {
     pub(crate) watch_permits: Arc<Semaphore>,
     pub(crate) watch_quota: Quota,
     /// The restore check that `CancelOrder` waits for. It is `None` if `orders.background` is off.
-    pub(crate) restore_check: Option<shop_service::recovery::restore::Monitor>,
+    pub(crate) restore_check: Option<Monitor>,
     pub(crate) restore_wait: Arc<RestoreWait>,
 }
 
@@ -98,15 +97,10 @@ impl OrderService for Orders {
         let caller = self.guard.caller(request.metadata()).await?;
         self.admission.check()?;
         let _admitted = self.admit(&caller)?;
-        let body = request.into_inner();
-        let lines = body
-            .lines
-            .into_iter()
-            .map(|line| RequestedLine { sku: Sku(line.sku), quantity: line.quantity })
-            .collect();
-        let new =
-            NewOrder::parse(caller.customer(body.customer)?, lines, body.idempotency_key, body.payment_token)
-                .map_err(Error::Invalid)?;
+        let mut body = request.into_inner();
+        body.customer = caller.customer(body.customer)?;
+        let new = NewOrder::try_from(body).map_err(Error::Invalid)?;
+
         let placed = self.place(new).await?;
         if !placed.replayed {
             self.admission.count_placed();
@@ -168,7 +162,7 @@ impl OrderService for Orders {
         if let Some(check) = &self.restore_check {
             tokio::time::timeout(RESTORE_CHECK_WAIT, check.passed())
                 .await
-                .map_err(|_| restore_check_pending())?;
+                .map_err(|_| Error::CancellationsWait)?;
         }
         let _permit = self.enter(&caller).await?;
         let id = order_id(&request.into_inner().order_id)?;
@@ -176,7 +170,7 @@ impl OrderService for Orders {
             self.own_order(&caller, id).await?;
         }
         let fence = if self.restore_check.is_some() { Fence::Required } else { Fence::Optional };
-        let order = cancel_order_as(caller.operator_name(), fence, &self.db, &self.topic, id).await?;
+        let order = cancel_order(&self.db, fence, &self.topic, id, caller.operator_name()).await?;
         self.wake.wake();
         Ok(Response::new(CancelOrderResponse { order: Some(message(order)) }))
     }
@@ -203,6 +197,16 @@ impl OrderService for Orders {
             drop(watch_permit);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+}
+
+impl TryFrom<PlaceOrderRequest> for NewOrder {
+    type Error = Invalid;
+
+    fn try_from(request: PlaceOrderRequest) -> Result<Self, Invalid> {
+        let line = |line: pb::OrderLine| RequestedLine { sku: Sku(line.sku), quantity: line.quantity };
+        let lines = request.lines.into_iter().map(line).collect();
+        Self::parse(request.customer, lines, request.idempotency_key, request.payment_token)
     }
 }
 

@@ -1,8 +1,6 @@
 //! order-service accepts orders over gRPC and writes each order and its event in one transaction. It then confirms or
 //! cancels the order according to the stock and payment results.
 
-#[doc(hidden)]
-pub mod internal;
 pub mod settings;
 
 pub mod domain;
@@ -11,7 +9,6 @@ pub mod app;
 mod store;
 
 mod admission;
-mod compat;
 mod consumer;
 mod error;
 mod group_commit;
@@ -21,6 +18,6 @@ mod serve;
 mod sweeper;
 mod watches;
 
-pub use compat::{serve, serve_with};
 pub use error::Error;
+pub use serve::serve;
 pub use store::migrations;

@@ -1,9 +1,8 @@
 //! The `order-service` program.
 
-use anyhow::Context;
 use clap::Parser;
-use order_service::{internal, migrations};
-use shop_service::Program;
+use order_service::{migrations, serve, settings};
+use shop_service::{Program, grpc};
 
 /// Accepts orders over gRPC, and writes each order and its outbox row in one transaction.
 ///
@@ -19,8 +18,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let config = internal::load(args.common.config.as_deref())?;
-    let settings = &config.base;
+    let settings = settings::load(args.common.config.as_deref())?;
     let program = Program {
         name: "order-service",
         database: settings.database.clone(),
@@ -28,13 +26,9 @@ async fn main() -> anyhow::Result<()> {
         admin: settings.admin.address,
         drain_grace_ms: settings.drain_grace_ms,
     };
-    let serve = async |shutdown| {
-        let address = config.base.grpc.address;
-        let listener = tokio::net::TcpListener::bind(address)
-            .await
-            .with_context(|| format!("failed to bind {address}"))?;
-        let guard = auth::Guard::for_listener(&config.security, address).await?;
-        Ok(internal::run(config, guard, listener, shutdown).await?)
+    let start = async |shutdown| {
+        let listener = grpc::bind(settings.grpc.address).await?;
+        serve(settings, listener, shutdown).await
     };
-    program.run(args.common, serve).await
+    program.run(args.common, start).await
 }

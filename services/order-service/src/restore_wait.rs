@@ -4,7 +4,7 @@
 //! 1. `PlaceOrder` fails with [`Error::RestorePending`](crate::Error::RestorePending), waits here, and tries once more.
 //! 2. If the check finds no loss, orders are accepted again. If it finds one, they are refused until it has passed.
 //! 3. If it has no result within [`RESTORE_CHECK_WAIT`], Kafka is probably down, and all replicas accept orders again.
-//!    The check later cancels those that repeat a lost order, as `app/rebuild.rs` shows.
+//!    The check later cancels each new order that repeats a lost one (`app/rebuild.rs`).
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

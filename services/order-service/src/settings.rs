@@ -1,13 +1,11 @@
 //! The service's settings.
 
-use std::{net::SocketAddr, num::NonZeroU64};
+use std::{net::SocketAddr, num::NonZeroU64, path::Path};
 
-use messaging::{ConsumerOptions, KafkaOptions};
+use messaging::KafkaOptions;
 use runtime::AdminOptions;
 use secrecy::SecretString;
 use serde::Deserialize;
-
-pub use crate::compat::{AllSettings, load, load_all};
 
 /// The settings of order-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
@@ -19,15 +17,19 @@ pub struct Settings {
     pub admin: AdminOptions,
     /// The gRPC port.
     pub grpc: Grpc,
+    /// Bearer tokens for the gRPC API.
+    pub auth: auth::TokenOptions,
+    /// TLS for the gRPC port.
+    pub tls: auth::TlsOptions,
     /// The service's own database.
     pub database: database::Options,
     /// The Kafka connection.
     pub kafka: KafkaOptions,
     /// The consumer of stock and payment events.
-    pub consumer: ConsumerOptions,
+    pub consumer: shop_service::consumer::Options,
     /// How long the inbox retains the ids of applied events, and how it prunes them.
     pub inbox: inbox::Options,
-    /// Order timeouts and background work.
+    /// Order timeouts, backpressure and background work.
     pub orders: Orders,
     /// Topic names.
     pub topics: Topics,
@@ -71,7 +73,7 @@ pub struct Grpc {
     pub watch_interval_ms: NonZeroU64,
 }
 
-/// The settings for order timeouts and background work.
+/// The settings for order timeouts, backpressure and background work.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Orders {
@@ -79,6 +81,14 @@ pub struct Orders {
     pub background: bool,
     /// How long an order waits for its stock and payment results before it is cancelled.
     pub answer_timeout_ms: u64,
+    /// The age at which an overdue order is cancelled, even while events are not flowing.
+    pub max_wait_ms: u64,
+    /// Outside an outage, new orders are refused if the open ones would take longer than this to finish.
+    pub max_backlog_ms: u64,
+    /// New orders are refused once this many orders are pending or confirmed, even during an outage.
+    pub max_open: u64,
+    /// The consumer groups of the other services. A group without members is an outage.
+    pub peer_groups: Vec<String>,
     /// How often to check for overdue orders.
     pub sweep_interval_ms: NonZeroU64,
 }
@@ -89,4 +99,17 @@ pub struct Orders {
 pub struct Topics {
     /// The topic for order events.
     pub orders: String,
+}
+
+/// Loads the settings from the defaults, `file` and the environment.
+///
+/// # Errors
+/// Returns an error that lists every unknown key and invalid value.
+pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
+    let loaded: Settings =
+        settings::load(include_str!("../config/default.toml"), file, settings::environment()?)?;
+    if loaded.orders.max_open == 0 {
+        return Err(settings::Error::Invalid(vec!["`orders.max_open` must be 1 or more".to_owned()]));
+    }
+    Ok(loaded)
 }

@@ -12,18 +12,16 @@ use std::time::Duration;
 
 use database::with_timeout;
 use outbox::Wake;
-use shop_service::recovery::{
-    Service,
-    progress::Probe,
-    restore::{Fence, Monitor},
-};
 use sea_orm::DatabaseConnection;
-use shop_service::internal::Sweep;
+use shop_service::{
+    Sweep,
+    recovery::{self, progress::Probe, restore::Monitor},
+};
 use tokio_util::sync::CancellationToken;
 
-use crate::app::{end_stall, expire_unless_stalled};
+use crate::app::{end_stall, expire_orders};
 
-pub(crate) const PEERS: [&str; 2] = ["inventory-service", "payment-service"];
+const PEERS: [&str; 2] = ["inventory-service", "payment-service"];
 const PROBE_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Sweeper {
@@ -40,11 +38,10 @@ impl Sweeper {
     /// retried.
     pub(crate) async fn run(
         self,
-        service: Service,
         restore_check: Monitor,
         shutdown: CancellationToken,
-    ) -> Result<(), shop_service::recovery::Error> {
-        let probe = Probe::new(service, &PEERS)?;
+    ) -> Result<(), recovery::Error> {
+        let probe = Probe::new(restore_check.participant(), &PEERS)?;
         let sweeping = async {
             restore_check.passed().await;
             tokio::join!(self.probe_pipeline(probe), self.cancel_overdue())
@@ -61,7 +58,7 @@ impl Sweeper {
         loop {
             let round = async {
                 probe.round_trip().await?;
-                Ok::<_, shop_service::recovery::Error>(with_timeout(end_stall(&self.db, &mut sweep, self.max_wait)).await?)
+                Ok::<_, recovery::Error>(with_timeout(end_stall(&self.db, &mut sweep, self.max_wait)).await?)
             };
             if let Err(error) = round.await {
                 tracing::warn!(
@@ -76,8 +73,7 @@ impl Sweeper {
     async fn cancel_overdue(&self) {
         let mut sweep = Sweep::default();
         loop {
-            let expire =
-                expire_unless_stalled(Fence::Required, &self.db, &mut sweep, &self.topic, self.max_wait);
+            let expire = expire_orders(&self.db, &mut sweep, &self.topic, self.max_wait);
             match with_timeout(expire).await {
                 Ok(0) => {}
                 Ok(count) => {

@@ -45,7 +45,9 @@ async fn main() -> anyhow::Result<()> {
         .context("failed to install signal handlers")?;
 
     let result = match command {
-        Command::Migrate => database::migrate_at(&settings.database, migrations()).await.context("migrate"),
+        Command::Migrate => {
+            database::migrate_at(&settings.database, migrations(), None).await.context("migrate")
+        }
         Command::AwaitSchema => {
             database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
         }

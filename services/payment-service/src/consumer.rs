@@ -5,7 +5,7 @@ use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::Event;
 use outbox::Wake;
 use sea_orm::DatabaseTransaction;
-use shop_service::Apply;
+use shop_service::consumer::{Apply, Work};
 
 use crate::app;
 
@@ -16,8 +16,8 @@ pub(crate) struct Handler {
 impl Apply for Handler {
     const NAME: &str = "payment-service";
 
-    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        Ok(app::apply(tx, batch.events).await?.report(&batch))
+    async fn apply(&self, tx: &DatabaseTransaction, batch: &Batch<'_, Event>) -> Result<Work, Failure> {
+        Ok(app::apply(tx, batch.events).await?)
     }
 
     fn committed(&self, stored_calls: usize, _outcomes: &[Outcome<'_>]) {

@@ -220,7 +220,6 @@ mod tests {
 
     fn call(operation: Operation) -> Call {
         Call {
-            id: 1,
             order_id: OrderId(1),
             operation,
             idempotency_key: "a key".to_owned(),

@@ -1,10 +1,7 @@
 //! The `payment-service` program.
 
 use clap::Parser;
-use payment_service::{
-    internal::{load, run},
-    migrations,
-};
+use payment_service::{migrations, serve, settings};
 use shop_service::Program;
 
 /// Takes payments for orders. Each call to the payment provider is stored before it is sent. A call that gets no
@@ -22,8 +19,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let config = load(args.common.config.as_deref())?;
-    let settings = &config.base;
+    let settings = settings::load(args.common.config.as_deref())?;
     let program = Program {
         name: "payment-service",
         database: settings.database.clone(),
@@ -31,9 +27,5 @@ async fn main() -> anyhow::Result<()> {
         admin: settings.admin.address,
         drain_grace_ms: settings.drain_grace_ms,
     };
-    let serve = async |shutdown| {
-        let guard = auth::Guard::for_listener(&config.security, config.base.grpc.address).await?;
-        Ok(run(config, guard, shutdown).await?)
-    };
-    program.run(args.common, serve).await
+    program.run(args.common, async |shutdown| serve(settings, shutdown).await).await
 }

@@ -6,42 +6,55 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context;
 use auth::Guard;
 use database::Gate;
-use messaging::ConsumeMode;
+use messaging::consumer::ConsumeMode;
 use outbox::Wake;
 use proto::payment::v1::payment_service_server::PaymentServiceServer;
-use shop_service::recovery::restore::Monitor;
 use runtime::grpc::MAX_REQUEST_BYTES;
-use shop_service::{Apply, Service, Subscription, serve_grpc};
+use shop_service::{
+    Service,
+    consumer::{Apply, Subscription},
+    grpc,
+    recovery::progress,
+};
 use telemetry::catalogue;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, app::Rebuilder, circuit::Circuit, consumer::Handler, gateway::Gateway, grpc::Payments,
-    internal::Config, store::calls::oldest_age_s, worker::Worker,
+    app::Rebuilder,
+    circuit::Circuit,
+    consumer::Handler,
+    gateway::Gateway,
+    grpc::Payments,
+    settings::Settings,
+    store::{calls::oldest_age_s, migrations},
+    worker::Worker,
 };
 
-/// Runs the service until `shutdown`, with the authentication and TLS that `guard` provides.
-pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
-    let settings = config.base;
+/// Runs the service until `shutdown`.
+///
+/// # Errors
+/// Returns an error if the settings cannot be used, or if a task fails.
+pub async fn serve(settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
+    let Settings { database, admin, outbox, kafka, consumer, inbox, .. } = settings;
+    let guard = Guard::for_listener(&settings.auth, &settings.tls, settings.grpc.address).await?;
     let timeout = Duration::from_millis(settings.gateway.timeout_ms);
     let key_retention = Duration::from_millis(settings.gateway.key_retention_ms);
-    let gateway = Gateway::new(&settings.gateway.url, timeout, key_retention)?;
-    let listener = TcpListener::bind(settings.grpc.address).await?;
-    let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
-    service.isolates_failures = config.isolate_failures;
+    let gateway = Gateway::new(&settings.gateway.url, timeout, key_retention)
+        .context("failed to create the payment gateway client")?;
+    let listener = grpc::bind(settings.grpc.address).await?;
+    let mut service =
+        Service::start(Handler::NAME, migrations(), &database, &admin, &outbox, shutdown).await?;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.payments);
-    let (mode, new_calls) = (ConsumeMode::Forever, Wake::default());
 
-    let recovery = shop_service::recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
-    let restore_check = Monitor::new(recovery.clone(), mode);
+    let new_calls = Wake::default();
     let subscription =
-        Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
-    service.consume(subscription, restore_check.clone(), Handler { new_calls: new_calls.clone() }).await?;
-    let check = restore_check.clone().run_with_isolation(Rebuilder, config.isolate_failures, stop.clone());
-    service.tasks.spawn("restore check", check);
+        Subscription { kafka, consumer, inbox, output_topic: topic.clone(), mode: ConsumeMode::Forever };
+    let restore_check =
+        subscription.start(&mut service, Handler { new_calls: new_calls.clone() }, Rebuilder).await?;
+    let participant = restore_check.participant();
 
     let worker = Worker {
         db: db.clone(),
@@ -52,7 +65,7 @@ pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> R
         new_calls,
         new_events: service.new_events.clone(),
     };
-    service.tasks.spawn("gateway worker", {
+    service.spawn("gateway worker", {
         let (worker, stop) = (worker.clone(), stop.clone());
         async move {
             stop.run_until_cancelled(restore_check.passed()).await;
@@ -60,14 +73,15 @@ pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> R
         }
     });
     let has_backlog = move || worker.clone().has_backlog();
-    service.tasks.spawn("progress", shop_service::recovery::progress::report(recovery, has_backlog, stop.clone()));
-    let oldest = database::poll_gauge(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, stop.clone());
-    service.tasks.spawn("oldest call", oldest);
+    service.spawn("progress", progress::report(participant, has_backlog, stop.clone()));
+    service.spawn(
+        "oldest call",
+        database::poll_gauge(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, stop),
+    );
 
-    let payments = Payments { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &settings.database) };
+    let payments = Payments { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &database) };
     let api = PaymentServiceServer::new(payments).max_decoding_message_size(MAX_REQUEST_BYTES);
-    service.require_signing_keys(&guard);
-    service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
+    grpc::start(&mut service, api, guard, listener, settings.grpc.timeout_ms);
 
     Ok(service.run(settings.drain_grace_ms).await?)
 }

@@ -1,12 +1,10 @@
 //! The service's settings.
 
-use std::{net::SocketAddr, num::NonZeroU64};
+use std::{num::NonZeroU64, path::Path};
 
-use messaging::{ConsumerOptions, KafkaOptions};
+use messaging::KafkaOptions;
 use runtime::AdminOptions;
 use serde::Deserialize;
-
-pub use crate::compat::{load, load_all};
 
 /// The settings of payment-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
@@ -17,13 +15,17 @@ pub struct Settings {
     /// The HTTP listener for health checks and metrics.
     pub admin: AdminOptions,
     /// The gRPC port.
-    pub grpc: Grpc,
+    pub grpc: shop_service::grpc::Options,
+    /// Bearer tokens for the gRPC API.
+    pub auth: auth::TokenOptions,
+    /// TLS for the gRPC port.
+    pub tls: auth::TlsOptions,
     /// The service's own database.
     pub database: database::Options,
     /// The Kafka connection.
     pub kafka: KafkaOptions,
     /// The consumer of order events.
-    pub consumer: ConsumerOptions,
+    pub consumer: shop_service::consumer::Options,
     /// How long the inbox retains the ids of applied events, and how it prunes them.
     pub inbox: inbox::Options,
     /// Calls to the payment provider.
@@ -32,16 +34,6 @@ pub struct Settings {
     pub topics: Topics,
     /// Whether the service wakes outbox publishers in other processes after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
-}
-
-/// The settings of the gRPC server.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Grpc {
-    /// The listen address.
-    pub address: SocketAddr,
-    /// The server cancels a gRPC call that takes longer than this.
-    pub timeout_ms: u64,
 }
 
 /// The settings for calls to the payment provider.
@@ -75,4 +67,12 @@ pub struct Gateway {
 pub struct Topics {
     /// The topic for payment events.
     pub payments: String,
+}
+
+/// Loads the settings from the defaults, `file` and the environment.
+///
+/// # Errors
+/// Returns an error that lists every unknown key and invalid value.
+pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
+    settings::load(include_str!("../config/default.toml"), file, settings::environment()?)
 }

@@ -10,12 +10,11 @@ use std::{
 };
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use database::{Failure, internal::lets_event_wait, with_timeout};
+use database::{Failure, errors::lets_event_wait, with_timeout};
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
-use shop_service::recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
-use shop_service::internal::Sweep;
+use shop_service::Sweep;
 use telemetry::{catalogue, metrics, spans};
 use tokio::{
     task::{JoinError, JoinSet},
@@ -200,8 +199,7 @@ impl Worker {
                         error = %database::reason(&error), order = %call.order_id,
                         "the payment is locked; retrying the call"
                     );
-                    Ok(calls::postpone(&self.db, &call.idempotency_key, self.delay(call.attempts), None)
-                        .await?)
+                    postpone_call(&self.db, call, self.delay(call.attempts), None).await
                 }
                 settled => settled,
             },
@@ -213,8 +211,8 @@ impl Worker {
 
     async fn settle(&self, answers: &[(&Call, &Outcome)]) -> Result<(), Error> {
         let Some((first, _)) = answers.first() else { return Ok(()) };
-        let settle = settle_calls(Fence::Required, &self.db, &self.topic, answers);
-        if spans::statements_under(&first.trace, settle).await?.new_calls > 0 {
+        let settle = settle_calls(&self.db, &self.topic, answers);
+        if spans::statements_under(&first.trace, settle).await? > 0 {
             self.new_calls.wake();
         }
         self.new_events.wake();
@@ -238,7 +236,7 @@ impl Worker {
             %order, operation, attempt, why, ?delay,
             "the outcome of the provider call is unknown; retrying with the same idempotency key"
         );
-        postpone_call(&self.db, call, delay, why).await
+        postpone_call(&self.db, call, delay, Some(why)).await
     }
 
     fn delay(&self, attempts: i32) -> Duration {

@@ -6,7 +6,7 @@ use brew_outbox::NewEvent;
 use events::{Envelope, Event, Sku};
 use runtime::seeded::{Bug, seeded};
 use sea_orm::DatabaseTransaction;
-use shop_service::internal::Work;
+use shop_service::consumer::Work;
 
 use crate::{
     Error,
@@ -14,18 +14,18 @@ use crate::{
     store::{self, stock},
 };
 
-/// Applies events that the inbox has accepted as new. Returns `None` if a concurrent change to the stock has altered
-/// which orders can be reserved.
+/// Applies events that the inbox has accepted as new. Fails with [`Error::StockChanged`] if a concurrent change to the
+/// stock has altered which orders can be reserved.
 ///
 /// To avoid deadlocks, every batch takes its locks in the same sequence: the inbox, the existing reservations and then
 /// the new ones by order id, and the stock by SKU. `lock_first` is the exception. It locks the stock before reading it,
-/// so the result is never `None`. Such a batch can deadlock with one that creates the same reservation, and is retried.
+/// which rules out that error. Two batches that create the same reservation can then deadlock, and one is retried.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],
     lock_first: bool,
-) -> Result<Option<Work>, Error> {
+) -> Result<Work, Error> {
     // 3. Change the reservations and the stock.
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::reservations::lock(tx, orders).await?;
@@ -44,7 +44,7 @@ pub(crate) async fn apply(
     let levels = stock::lock(tx, &skus).await?;
     let rechecked = decide_with(levels.clone())?;
     if rechecked.reservations != reservations {
-        return Ok(None);
+        return Err(Error::StockChanged);
     }
     // Only tests switch this bug on.
     if !seeded(Bug::LeavesShelf) {
@@ -54,7 +54,7 @@ pub(crate) async fn apply(
     // 4. Append the answers to the outbox.
     let stored_rows = brew_outbox::append_already_locked(tx, answers).await?.len();
     let working_types = working_types(events, &before, &reservations, levels != rechecked.levels);
-    Ok(Some(Work { stored_rows, working_types }))
+    Ok(Work { stored_rows, working_types })
 }
 
 /// The usual work of a new order or a cancellation is a change of the stock. Within one batch, the two can cancel out.

@@ -7,9 +7,6 @@ mod rebuild;
 mod restock;
 
 pub(crate) use apply_orders::apply;
-pub use find_stock::{get_stock, list_stock};
+pub(crate) use find_stock::{get_stock, list_stock};
 pub(crate) use rebuild::Rebuilder;
-pub use restock::restock;
-pub(crate) use restock::restock_as;
-
-pub use crate::compat::apply_orders;
+pub(crate) use restock::restock;

@@ -1,9 +1,8 @@
 //! Rebuilds reservations and stock from Kafka after the database was restored to an earlier state.
 
 use events::{Envelope, Event};
-use messaging::Delivery;
-use shop_service::recovery::restore::{Rebuild, record_finding};
 use sea_orm::DatabaseTransaction;
+use shop_service::recovery::restore::{Delivery, Rebuild, record_finding};
 
 use super::apply_orders::apply;
 use crate::{Error, domain::Reservation, store};
@@ -39,6 +38,6 @@ impl Rebuild for Rebuilder {
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        apply(tx, &self.topic, events, true).await?.map(drop).ok_or(Error::Overtaken)
+        apply(tx, &self.topic, events, true).await.map(drop)
     }
 }

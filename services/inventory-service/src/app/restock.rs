@@ -6,22 +6,16 @@ use sea_orm::{DatabaseConnection, TransactionTrait};
 use crate::{Error, store};
 
 /// Adds `quantity` of `sku` and returns the new available quantity. Repeating a request with the same `key` changes
-/// nothing.
+/// nothing. If `operator` is set, also records in the audit trail who added the stock.
 ///
-/// # Errors
-/// Returns [`Error::NoSku`] if the SKU is not stocked, and [`Error::KeyReused`] if `key` was used for a different
-/// request. Also returns an error if a query fails. Nothing is changed after an error.
-pub async fn restock(db: &DatabaseConnection, sku: &Sku, quantity: i32, key: &str) -> Result<i64, Error> {
-    restock_as(None, db, sku, quantity, key).await
-}
-
-/// Adds stock as [`restock`] does. If `operator` is set, also records in the audit trail who added it.
-pub(crate) async fn restock_as(
-    operator: Option<&str>,
+/// Fails with [`Error::NoSku`] if the SKU is not stocked, and with [`Error::KeyReused`] if `key` was used for a
+/// different request. Nothing is changed after an error.
+pub(crate) async fn restock(
     db: &DatabaseConnection,
     sku: &Sku,
     quantity: i32,
     key: &str,
+    operator: Option<&str>,
 ) -> Result<i64, Error> {
     let tx = db.begin().await?;
     // Lock the SKU's stock row first, so that concurrent requests with the same idempotency key run one at a time.

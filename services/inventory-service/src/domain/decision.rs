@@ -7,18 +7,18 @@ use events::{Event, OrderId};
 use super::{Levels, NotReserved, Reservation};
 
 /// Reservations by order id.
-pub type Reservations = BTreeMap<OrderId, Reservation>;
+pub(crate) type Reservations = BTreeMap<OrderId, Reservation>;
 
 /// The state that results from a batch of events.
 #[derive(Debug)]
-pub struct Decision {
+pub(crate) struct Decision {
     /// The existing and the new reservations of the batch's orders.
-    pub reservations: Reservations,
+    pub(crate) reservations: Reservations,
     /// The remaining quantity of each SKU.
-    pub levels: Levels,
+    pub(crate) levels: Levels,
     /// The stock event to publish for each input event, in the same order. An entry is `None` if its input event
     /// changed nothing.
-    pub answers: Vec<Option<Event>>,
+    pub(crate) answers: Vec<Option<Event>>,
 }
 
 /// Computes the reservations, stock levels and stock events that result from applying `events` in order. `before` must
@@ -27,7 +27,7 @@ pub struct Decision {
 ///
 /// # Errors
 /// Returns [`NotReserved`] if an event confirms an order that has no reserved stock.
-pub fn decide<'e>(
+pub(crate) fn decide<'e>(
     events: impl Iterator<Item = &'e Event>,
     before: &Reservations,
     mut levels: Levels,

@@ -3,5 +3,5 @@
 mod decision;
 mod reservation;
 
-pub use decision::{Decision, Reservations, decide};
-pub use reservation::{Levels, NotReserved, Reservation, Status};
+pub(crate) use decision::{Decision, Reservations, decide};
+pub(crate) use reservation::{Levels, NotReserved, Reservation, Status};

@@ -11,11 +11,11 @@ use events::{
 };
 
 /// The available quantity of each SKU. A missing SKU counts as zero.
-pub type Levels = BTreeMap<Sku, i64>;
+pub(crate) type Levels = BTreeMap<Sku, i64>;
 
 /// The status of a reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Status {
+pub(crate) enum Status {
     /// No event of the order has been applied yet. This status is never committed to the database.
     New,
     /// All lines are reserved.
@@ -32,8 +32,7 @@ impl Status {
     const ALL: [Self; 5] = [Self::New, Self::Reserved, Self::Rejected, Self::Committed, Self::Released];
 
     /// Returns the value for the column `reservations.status`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::New => "new",
             Self::Reserved => "reserved",
@@ -44,37 +43,35 @@ impl Status {
     }
 
     /// Parses a value of the column `reservations.status`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|status| status.as_str() == text)
     }
 }
 
 /// One order's reservation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reservation {
+pub(crate) struct Reservation {
     /// The order's id.
-    pub order_id: OrderId,
+    pub(crate) order_id: OrderId,
     /// The reservation's status.
-    pub status: Status,
+    pub(crate) status: Status,
     /// The version, which increases by one with each change.
-    pub version: i64,
+    pub(crate) version: i64,
     /// The reserved lines. They are kept after the reservation is committed or released.
-    pub lines: Vec<ReservedLine>,
+    pub(crate) lines: Vec<ReservedLine>,
 }
 
 /// An order was confirmed although its stock was never reserved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{order_id} is confirmed, but its reservation is {}", .status.as_str())]
-pub struct NotReserved {
+pub(crate) struct NotReserved {
     order_id: OrderId,
     status: Status,
 }
 
 impl Reservation {
     /// Creates an empty reservation with the status [`Status::New`].
-    #[must_use]
-    pub fn new(order_id: OrderId) -> Self {
+    pub(crate) fn new(order_id: OrderId) -> Self {
         Self { order_id, status: Status::New, version: 0, lines: Vec::new() }
     }
 
@@ -83,7 +80,7 @@ impl Reservation {
     ///
     /// # Errors
     /// Returns [`NotReserved`] if `event` confirms an order that has no reserved stock.
-    pub fn apply(&mut self, event: &Event, levels: &mut Levels) -> Result<Option<Event>, NotReserved> {
+    pub(crate) fn apply(&mut self, event: &Event, levels: &mut Levels) -> Result<Option<Event>, NotReserved> {
         match event {
             Event::OrderCreated(order) => Ok(self.reserve(order, levels)),
             Event::OrderConfirmed(_) => self.commit(),

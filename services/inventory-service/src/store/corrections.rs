@@ -3,7 +3,7 @@
 
 use events::Sku;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
-use shop_service::internal::statement;
+use shop_service::statement;
 
 use crate::domain::Levels;
 

@@ -6,6 +6,7 @@ pub(crate) mod restocks;
 pub(crate) mod stock;
 
 use database::{Migration, migration};
+use shop_service::recovery;
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -15,7 +16,7 @@ pub fn migrations() -> Vec<Migration> {
     all.push(migration!("inventory_service", "0001_create_stock"));
     all.push(migration!("inventory_service", "0002_commit_and_release"));
     all.push(migration!("inventory_service", "0003_no_look_ups_a_line"));
-    all.extend(shop_service::recovery::migrations());
+    all.extend(recovery::migrations());
     all.push(migration!("inventory_service", "0004_create_stock_corrections"));
     all.extend(database::audit::migrations());
     all

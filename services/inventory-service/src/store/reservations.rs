@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use database::internal::TracedStatement;
+use database::TracedStatement;
 use events::{OrderId, ReservedLine, Sku};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, SqlErr, Value};
-use shop_service::internal::statement;
+use shop_service::statement;
 
 use crate::domain::{Reservation, Reservations, Status};
 
@@ -101,7 +101,7 @@ pub(crate) async fn save(
     Ok(true)
 }
 
-/// The violation of a unique constraint that somebody has added would not end with a retry.
+/// Checks the constraint's name, because a retry would not fix the violation of any other unique constraint.
 fn is_existing_order(error: &DbErr) -> bool {
     matches!(error.sql_err(), Some(SqlErr::UniqueConstraintViolation(message)) if message.contains("reservations_pkey"))
 }

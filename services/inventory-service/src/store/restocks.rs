@@ -1,4 +1,5 @@
 //! Table `restocks`.
+#![expect(unreachable_pub, reason = "SeaORM derives public items from the model")]
 
 use sea_orm::{DatabaseTransaction, TryInsertResult, entity::prelude::*};
 

@@ -1,11 +1,12 @@
 //! Table `stock`.
+#![expect(unreachable_pub, reason = "SeaORM derives public items from the model")]
 
 use std::collections::BTreeSet;
 
-use database::internal::TracedStatement;
+use database::TracedStatement;
 use events::Sku;
 use sea_orm::{ActiveValue, DatabaseTransaction, QueryOrder, QuerySelect, entity::prelude::*};
-use shop_service::internal::statement;
+use shop_service::statement;
 
 use crate::domain::Levels;
 

@@ -1,14 +1,11 @@
 //! Test fixture: an inventory-service with its own database and topic. Also builds the order records that tests send to
 //! the service.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use events::{Event, OrderCreated, OrderId, OrderLine, Sku, header};
 use inventory_service::{Options, migrations, serve, settings};
-use messaging::{Record, Tally};
+use messaging::Record;
 use testkit::TestDatabase;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -36,8 +33,8 @@ impl Inventory {
         settings.kafka = testkit::kafka();
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
         settings.grpc.address = "127.0.0.1:0".parse().unwrap();
-        settings.consumer.group = format!("{}-{group}", self.topic);
-        settings.consumer.topics = vec![self.topic.clone()];
+        settings.consumer.options.group = format!("{}-{group}", self.topic);
+        settings.consumer.options.topics = vec![self.topic.clone()];
         settings
     }
 
@@ -47,10 +44,8 @@ impl Inventory {
     }
 
     pub(crate) async fn consume_with(&self, settings: settings::Settings) -> Counts {
-        let tally = Arc::new(Tally::default());
         let options = Options { exit_when_idle: true, print_records: false };
-        let shutdown = CancellationToken::new();
-        serve(settings, options, Arc::clone(&tally), shutdown).await.unwrap();
+        let tally = serve(settings, options, CancellationToken::new()).await.unwrap();
         let count = |count: &std::sync::atomic::AtomicU64| count.load(Relaxed);
         (count(&tally.inserted), count(&tally.skipped), count(&tally.dead_letters))
     }
@@ -131,6 +126,6 @@ impl Order {
 
     fn record<'a>(&'a self, topic: &'a str) -> Record<'a> {
         let headers = self.headers.iter().map(|(name, value)| (*name, value));
-        Record { topic, key: self.key.as_bytes(), payload: &self.payload, headers: headers.collect() }
+        Record::new(topic, self.key.as_bytes(), &self.payload, headers.collect())
     }
 }

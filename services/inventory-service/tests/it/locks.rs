@@ -5,8 +5,7 @@ use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
 use events::{CancelReason, Event, OrderCancelled, OrderCreated, OrderId, OrderLine, Sku};
 use futures::future::join_all;
-use inbox::{Accepted, Arrival};
-use inventory_service::{Error, Options, app::apply_orders, serve};
+use inventory_service::{Options, Tally, serve};
 use messaging::KafkaOptions;
 use testkit::ShopRecord;
 use tokio::task::JoinHandle;
@@ -38,7 +37,7 @@ fn cancelled(number: i64) -> Event {
 /// Four services on one database. Each reads its own topic of one partition, so that they can meet on the same order.
 struct Replicas {
     topics: Vec<String>,
-    running: Vec<JoinHandle<Result<(), Error>>>,
+    running: Vec<JoinHandle<anyhow::Result<Arc<Tally>>>>,
     shutdown: CancellationToken,
     sent: u128,
 }
@@ -52,10 +51,10 @@ impl Replicas {
         let start = |topic: &String| {
             let mut settings = inventory.settings(topic);
             settings.kafka = kafka.clone();
-            settings.consumer.topics = vec![topic.clone()];
-            settings.consumer.members = NonZeroUsize::MIN;
-            settings.consumer.batch_wait_ms = 1;
-            tokio::spawn(serve(settings, Options::default(), Arc::default(), shutdown.clone()))
+            settings.consumer.options.topics = vec![topic.clone()];
+            settings.consumer.options.members = NonZeroUsize::MIN;
+            settings.consumer.options.batch_wait_ms = 1;
+            tokio::spawn(serve(settings, Options::default(), shutdown.clone()))
         };
         Self { running: topics.iter().map(start).collect(), topics, shutdown, sent: 0 }
     }
@@ -170,38 +169,18 @@ async fn consumer_retries_the_whole_batch_after_postgres_aborts_it_for_a_deadloc
 }
 
 #[tokio::test]
-async fn released_entry_point_applies_an_event_once() {
+async fn consumer_retries_the_batch_after_a_concurrent_change_to_the_stock() {
     let inventory = Inventory::new().await;
-    let pool = inventory.database.pool().await;
-    let event = created(1, ["latte"]);
-    let envelope = testkit::envelope_of(&event);
-
-    // Spawning shows that the future is still `Send`.
-    let task = tokio::spawn(async move {
-        let batch = [(Arrival { envelope: &envelope, first_place: None }, &event); 2];
-        apply_orders(&pool, CONSUMER, "answers", &batch).await
-    });
-
-    assert_eq!(task.await.unwrap().unwrap(), [Accepted::New, Accepted::Known]);
-    assert_eq!(inventory.effects().await, (1, 1, 1));
-}
-
-#[tokio::test]
-async fn released_entry_point_tries_again_after_a_concurrent_change_to_the_stock() {
-    let inventory = Inventory::new().await;
-    let pool = inventory.database.pool().await;
     let blocker = inventory.database.client().await;
     blocker.batch_execute("begin; update stock set available = 0 where sku = 'latte'").await.unwrap();
-    let event = created(1, ["latte"]);
-    let envelope = testkit::envelope_of(&event);
-    let batch = [(Arrival { envelope: &envelope, first_place: None }, &event)];
+    inventory.send(&[order(1, &[("latte", 1)])]).await;
 
     let release = async {
         inventory.database.until_blocked(1).await;
         blocker.batch_execute("commit").await.unwrap();
     };
-    let (accepted, ()) = tokio::join!(apply_orders(&pool, CONSUMER, "answers", &batch), release);
+    let (counts, ()) = tokio::join!(inventory.consume("a"), release);
 
-    assert_eq!(accepted.unwrap(), [Accepted::New]);
+    assert_eq!(counts, (1, 0, 0));
     assert_eq!(inventory.effects().await, (1, 0, 1));
 }

@@ -118,6 +118,36 @@ async fn service_reports_ready_only_while_its_database_is_reachable() {
     testkit::assert_readiness_follows_database(PROGRAM, &inventory.database, &settings).await;
 }
 
+/// The consumer does not use the table of the reverted migration, so only the check of the schema keeps it waiting.
+#[tokio::test]
+async fn service_consumes_nothing_and_names_migrate_until_its_schema_is_current() {
+    let inventory = Inventory::new().await;
+    let newest = Vec::from_iter(migrations().pop());
+    database::revert(&inventory.database.pool().await, newest).await.unwrap();
+    inventory.send(&[order(1, &[("latte", 1)])]).await;
+    let brokers = testkit::kafka().brokers;
+    let settings = [
+        ("BREW__DATABASE__URL", inventory.database.url.as_str()),
+        ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__CONSUMER__GROUP", &inventory.topic),
+        ("BREW__CONSUMER__TOPICS", &inventory.topic),
+    ];
+    let observer = Observer::new().await;
+    let _service = observer.start(PROGRAM, &[], &settings);
+    observer.until_served("/readyz", "`inventory-service migrate`").await;
+
+    let one_off = run_to_end(PROGRAM, &["--exit-when-idle"], &settings).await;
+    let printed = String::from_utf8(one_off.stderr).unwrap();
+    assert!(!one_off.status.success() && printed.contains("`inventory-service migrate`"), "{printed}");
+    assert_eq!(inventory.database.number("select count(*) from restore_check").await, 0);
+    assert_eq!(inventory.effects().await, (0, 0, 0));
+
+    assert!(run_to_end(PROGRAM, &["migrate"], &settings).await.status.success());
+    observer.until_served("/readyz", "200 OK").await;
+    testkit::until("the reservation", async || (inventory.effects().await == (1, 1, 1)).then_some(())).await;
+}
+
 /// Covers a misspelt setting and an unknown value of `BREW_FAULT_INJECTION`.
 #[tokio::test]
 async fn service_refuses_to_start_with_an_invalid_configuration() {

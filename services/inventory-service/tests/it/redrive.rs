@@ -2,10 +2,10 @@
 //! often it is redriven. With the setting `consumer.dead_letter_aggregates_wait`, each aggregate's events also stay in
 //! order.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use events::{CancelReason, Event, OrderCancelled, OrderConfirmed, OrderId, header, topic::dead_letter};
-use messaging::{DeadLetter, dead_letters, redrive};
+use messaging::dead_letter::{DeadLetter, redrive};
 
 use crate::fixture::{CONSUMER, Counts, Inventory, Order, order};
 
@@ -27,13 +27,22 @@ impl Inventory {
     /// events of its aggregate.
     async fn consume_in_order(&self) -> Counts {
         let mut settings = self.settings("a");
-        settings.consumer.dead_letter_aggregates_wait = true;
+        settings.consumer.options.dead_letter_aggregates_wait = true;
         self.consume_with(settings).await
     }
 
+    /// Returns the latest dead letter of each record.
     async fn read_dead_letters(&self) -> Vec<DeadLetter> {
-        let topic = dead_letter(&self.topic, CONSUMER);
-        dead_letters(&testkit::kafka(), &topic, &BTreeSet::new(), TIMEOUT).await.unwrap()
+        let records = testkit::read(&dead_letter(&self.topic, CONSUMER)).await;
+        let letters = records.into_iter().map(|record| DeadLetter::read(record).unwrap());
+        BTreeMap::from_iter(letters.map(|letter| (letter.first_place.clone(), letter)))
+            .into_values()
+            .collect()
+    }
+
+    async fn redrive(&self, dead: &[DeadLetter]) {
+        let outcome = redrive(&testkit::kafka(), &self.topic, dead, TIMEOUT).await.unwrap();
+        assert_eq!(outcome.acks.iter().flatten().count(), dead.len(), "{outcome:?}");
     }
 
     async fn waiting(&self) -> i64 {
@@ -45,11 +54,6 @@ impl Inventory {
         let sql = "select event_type from outbox where aggregate_id = 'order-13' order by id";
         client.query(sql, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
     }
-}
-
-async fn redrive_all(dead: &[&DeadLetter]) {
-    let outcome = redrive(&testkit::kafka(), dead, TIMEOUT).await.unwrap();
-    assert_eq!(outcome.acks.iter().flatten().count(), dead.len(), "{outcome:?}");
 }
 
 fn later_event(outbox_id: i64, event: &Event) -> Order {
@@ -83,10 +87,10 @@ async fn dead_letter_takes_effect_once_even_if_it_is_redriven_twice() {
 
     let dead = inventory.read_dead_letters().await;
     assert_eq!(dead.len(), 1);
-    redrive_all(&[&dead[0]]).await;
+    inventory.redrive(&dead[..1]).await;
     // Redrive the record again. An operator would do this if the first redrive had crashed before recording its
     // progress. The second copy is skipped as a duplicate.
-    redrive_all(&[&dead[0]]).await;
+    inventory.redrive(&dead[..1]).await;
     assert_eq!(inventory.consume("a").await, (1, 1, 0));
     assert_eq!(inventory.effects().await, (20, 20, 20));
     assert_eq!(inventory.available("latte").await, before - 20);
@@ -110,7 +114,7 @@ async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redriv
     assert_eq!(reasons[1], format!("waits behind outbox-id 13, {}", dead[0].origin));
 
     // The database still rejects order 13, so both redriven records are dead-lettered again, in the same sequence.
-    redrive_all(&dead.iter().collect::<Vec<_>>()).await;
+    inventory.redrive(&dead).await;
     assert_eq!(inventory.consume_in_order().await, (0, 0, 2));
     assert_eq!((inventory.waiting().await, inventory.read_dead_letters().await.len()), (2, 2));
 
@@ -118,9 +122,9 @@ async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redriv
     // confirmation. The cancellation must not be applied before the confirmation.
     inventory.accept_order_13().await;
     let dead = inventory.read_dead_letters().await;
-    redrive_all(&[&dead[0]]).await;
+    inventory.redrive(&dead[..1]).await;
     inventory.send(&[cancelled(), order(17, &[("latte", 1)])]).await;
-    redrive_all(&[&dead[1]]).await;
+    inventory.redrive(&dead[1..2]).await;
     // The number of duplicates depends on where the batches end.
     let counts = inventory.consume_in_order().await;
     assert!(matches!(counts, (4, _, 0)), "{counts:?}");
@@ -139,7 +143,7 @@ async fn one_redrive_frees_an_aggregate_that_keeps_getting_events() {
     // The confirmation arrives too late for the redrive, but before the redriven copy.
     let dead = inventory.read_dead_letters().await;
     inventory.send(&[confirmed()]).await;
-    redrive_all(&[&dead[0]]).await;
+    inventory.redrive(&dead[..1]).await;
     inventory.send(&[cancelled()]).await;
     inventory.consume_in_order().await;
 

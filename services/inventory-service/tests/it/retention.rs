@@ -1,9 +1,9 @@
 //! The inbox must not prune an event's id while Kafka can still redeliver the event.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use inventory_service::{Options, serve};
-use messaging::{KafkaOptions, Tally, retentions};
+use messaging::{KafkaOptions, admin::retentions};
 use testkit::run_to_end;
 use tokio_util::sync::CancellationToken;
 
@@ -67,7 +67,7 @@ async fn inbox_is_not_pruned_while_the_broker_is_down() {
     settings.grpc.address = free.local_addr().unwrap();
     drop(free);
     let (address, shutdown) = (settings.grpc.address, CancellationToken::new());
-    let service = serve(settings, Options::default(), Arc::new(Tally::default()), shutdown.clone());
+    let service = serve(settings, Options::default(), shutdown.clone());
     let watch = async {
         testkit::until("gRPC", async || tokio::net::TcpStream::connect(address).await.ok()).await;
         shutdown.cancel();
@@ -90,7 +90,7 @@ async fn running_service_prunes_only_inbox_rows_older_than_the_retention() {
     settings.inbox.prune_every_ms = 20.try_into().unwrap();
     settings.inbox.prune_chunk_rows = 3;
     let shutdown = CancellationToken::new();
-    let service = serve(settings, Options::default(), Arc::new(Tally::default()), shutdown.clone());
+    let service = serve(settings, Options::default(), shutdown.clone());
     let watch = async {
         // The inbox retention is one week plus 95 minutes. The 20 rows are one week plus 10, 20, ... 200 minutes old,
         // so only the newest nine must remain.

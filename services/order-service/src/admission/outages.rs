@@ -1,8 +1,8 @@
-//! Asks Postgres and Kafka whether a part of the pipeline is down.
+//! Checks in Postgres and Kafka whether a part of the pipeline is down.
 
 use std::fmt;
 
-use messaging::{Group, KafkaOptions};
+use messaging::{KafkaOptions, group::Group};
 use sea_orm::DatabaseConnection;
 
 use crate::store::pipeline;
@@ -48,7 +48,7 @@ impl Outages {
         self.logged.is_some()
     }
 
-    /// A denied request is no outage.
+    /// A check that the service is not authorized to make does not count as an outage.
     async fn find(&mut self, db: &DatabaseConnection) -> Option<Outage> {
         match database::with_timeout(pipeline::is_outbox_stopped(db)).await {
             Ok(true) => return Some(Outage::Outbox),

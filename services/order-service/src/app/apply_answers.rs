@@ -3,7 +3,7 @@
 use events::{Envelope, Event};
 use runtime::seeded::{Bug, seeded};
 use sea_orm::DatabaseTransaction;
-use shop_service::internal::Work;
+use shop_service::consumer::Work;
 
 use crate::{
     Error,

@@ -1,8 +1,8 @@
 //! Cancels an order at the request of its customer or an operator.
 
 use events::OrderId;
+use sea_orm::{DatabaseConnection, TransactionTrait};
 use shop_service::recovery::restore::Fence;
-use sea_orm::DatabaseConnection;
 
 use crate::{
     Error,
@@ -12,24 +12,21 @@ use crate::{
 };
 
 /// Cancels order `id`, appends `order.cancelled` to the outbox for `topic`, and returns the updated order. If the order
-/// is already cancelled, nothing changes.
+/// is already cancelled, nothing changes. If `operator` is set, also records in the audit trail who cancelled it.
 ///
-/// # Errors
-/// Returns [`Error::NoOrder`] if the order does not exist, and [`Error::Refused`] if it is completed. Also returns an
-/// error if a query fails.
-pub async fn cancel_order(db: &DatabaseConnection, topic: &str, id: OrderId) -> Result<Order, Error> {
-    cancel_order_as(None, Fence::Optional, db, topic, id).await
-}
-
-/// Cancels order `id` as [`cancel_order`] does. If `operator` is set, also records in the audit trail who cancelled it.
-pub(crate) async fn cancel_order_as(
-    operator: Option<&str>,
-    fence: Fence,
+/// Fails with [`Error::NoOrder`] if the order does not exist, and with [`Error::Refused`] if it is completed.
+pub(crate) async fn cancel_order(
     db: &DatabaseConnection,
+    fence: Fence,
     topic: &str,
     id: OrderId,
+    operator: Option<&str>,
 ) -> Result<Order, Error> {
-    let tx = fence.begin(db).await?;
+    let tx = db.begin().await?;
+    if !fence.is_open(&tx).await? {
+        return Err(Error::CancellationsWait);
+    }
+
     let before = store::sagas::lock(&tx, [id].into()).await?;
     let mut after = before.clone();
     let locked = after.get_mut(&id).ok_or_else(|| Error::NoOrder(id.to_string()))?;
@@ -39,6 +36,7 @@ pub(crate) async fn cancel_order_as(
     {
         database::audit::record(&tx, operator, "cancel", &id.to_string()).await?;
     }
+
     // The `order.cancelled` event continues the trace of the original `PlaceOrder` call, not the trace of this
     // `CancelOrder` call. The span that writes the event gets a link to the `CancelOrder` span.
     let trace = locked.trace.clone();

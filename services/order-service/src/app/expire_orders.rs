@@ -2,43 +2,32 @@
 //!
 //! Both sweeps change each part of their orders in a savepoint, so a refused order stops no other.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use events::OrderId;
-use shop_service::recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
-use shop_service::internal::Sweep;
+use shop_service::{Sweep, recovery::restore::Fence};
 
-use crate::{
-    Error,
-    app::transitions::{Transitions, save_transitions},
-    domain::Input,
-    store::{self, sagas::Locked},
-};
+use crate::{Error, app::transitions::apply_to_all, domain::Input, store};
 
 /// Maximum number of orders to cancel in one transaction.
 const BATCH: i64 = 100;
 
 /// Cancels up to 100 pending orders that are past their deadline, and appends `order.cancelled` to the outbox for
-/// `topic`. Returns the number of cancelled orders. The function skips locked orders, so several tasks can run it at
-/// once. It logs and skips an order whose cancellation the database refuses.
+/// `topic`. Returns the number of cancelled orders. While events are not flowing between the services, an overdue order
+/// is cancelled only when its age reaches `max_wait`.
+///
+/// The function skips locked orders, so several tasks can run it at once. It logs an order whose cancellation the
+/// database refuses, and `sweep` skips that order for a while.
 ///
 /// # Errors
-/// Returns an error if a query fails. The transaction is then rolled back.
-pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize, Error> {
-    expire_unless_stalled(Fence::Optional, db, &mut Sweep::default(), topic, Duration::ZERO).await
-}
-
-/// Cancels up to [`BATCH`] overdue pending orders, and returns how many it cancelled. While events are not flowing
-/// between the services, an overdue order is cancelled only when its age reaches `max_wait`.
-pub(crate) async fn expire_unless_stalled(
-    fence: Fence,
+/// Returns an error if the restore check has not passed, or if a query fails. The transaction is then rolled back.
+pub async fn expire_orders(
     db: &DatabaseConnection,
     sweep: &mut Sweep,
     topic: &str,
     max_wait: Duration,
 ) -> Result<usize, Error> {
-    let tx = fence.begin(db).await?;
+    let tx = Fence::Required.begin(db).await?;
     let overdue = store::sagas::lock_overdue(&tx, BATCH, max_wait, &sweep.skipped()).await?;
 
     let mut cancelled = 0;
@@ -46,7 +35,7 @@ pub(crate) async fn expire_unless_stalled(
     while let Some(part) = sweep.next_part() {
         let orders = part.iter().map(|id| (*id, overdue[id].clone())).collect();
         let savepoint = begin_savepoint(&tx).await?;
-        let result = time_out(&savepoint, topic, &orders).await;
+        let result = apply_to_all(&savepoint, topic, &orders, Input::TimedOut, "timed_out").await;
         end_savepoint(savepoint, result.is_ok()).await?;
         match result {
             Ok(()) => cancelled += part.len(),
@@ -58,28 +47,7 @@ pub(crate) async fn expire_unless_stalled(
     Ok(cancelled)
 }
 
-async fn time_out(
-    tx: &DatabaseTransaction,
-    topic: &str,
-    before: &BTreeMap<OrderId, Locked>,
-) -> Result<(), Error> {
-    let mut after = before.clone();
-    let mut transitions = Vec::new();
-    for (order_id, locked) in &mut after {
-        transitions.push(Transitions {
-            order_id: *order_id,
-            steps: locked.saga.apply(Input::TimedOut)?,
-            cause: "timed_out".to_owned(),
-            event_id: None,
-            trace: locked.trace.clone(),
-        });
-    }
-    save_transitions(tx, topic, before, &after, &transitions).await
-}
-
 /// Records that events flow now, and extends the deadlines of the orders that have waited during a stall.
-///
-/// The two share a transaction, because a replica of version 1.5.0 ignores an extension that is only stored.
 pub(crate) async fn end_stall(
     db: &DatabaseConnection,
     sweep: &mut Sweep,

@@ -6,19 +6,15 @@ use sea_orm::DatabaseConnection;
 use crate::{Error, domain::Order, store};
 
 /// One page of orders.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     /// The orders, newest first.
-    pub orders: Vec<Order>,
+    pub(crate) orders: Vec<Order>,
     /// The value of `before` that fetches the next page, or `None` on the last page.
-    pub next: Option<OrderId>,
+    pub(crate) next: Option<OrderId>,
 }
 
 /// Returns up to `size` orders with ids below `before`. If `customer` is set, returns only that customer's orders.
-///
-/// # Errors
-/// Returns an error if a query fails.
-pub async fn list_orders(
+pub(crate) async fn list_orders(
     db: &DatabaseConnection,
     customer: Option<&str>,
     before: Option<OrderId>,

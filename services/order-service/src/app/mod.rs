@@ -11,14 +11,11 @@ mod rebuild;
 mod transitions;
 
 pub(crate) use apply_answers::apply;
-pub use cancel_order::cancel_order;
-pub(crate) use cancel_order::cancel_order_as;
+pub(crate) use cancel_order::cancel_order;
+pub(crate) use expire_orders::end_stall;
 pub use expire_orders::expire_orders;
-pub(crate) use expire_orders::{end_stall, expire_unless_stalled};
-pub use get_order::get_order;
-pub use list_orders::{Page, list_orders};
+pub(crate) use get_order::get_order;
+pub(crate) use list_orders::list_orders;
 pub(crate) use place_order::place_orders;
 pub use place_order::{Placed, place_order};
 pub(crate) use rebuild::Rebuilder;
-
-pub use crate::compat::apply_answers;

@@ -49,14 +49,14 @@ pub async fn place_order(
     // 1. Begin.
     let tx = db.begin().await?;
     let menu = store::menu::find(&tx, &new.skus()).await?;
-    let priced = match new.clone().price(&menu) {
+    let priced = match new.price(&menu) {
         Ok(priced) => priced,
         // A repeated request gets its order back, even if the menu has changed since.
         Err(invalid) => return find_repeat(&tx, &new).await?.ok_or(Error::Invalid(invalid)),
     };
 
     // 2. Insert the order.
-    let inserted = match insert_order(&tx, &new, &priced, &trace, answer_timeout).await? {
+    let inserted = match insert_order(&tx, &priced, &trace, answer_timeout).await? {
         Insertion::New(inserted) => inserted,
         Insertion::Repeat(placed) => return Ok(placed),
     };
@@ -89,9 +89,9 @@ pub(crate) async fn place_orders(
     for (new, trace) in requests {
         let key = new.idempotency_key();
         if keys.insert(key)
-            && let Ok(order) = new.clone().price(&menu)
+            && let Ok(order) = new.price(&menu)
         {
-            placings.push(Placing { order, key, fingerprint: new.fingerprint(), trace });
+            placings.push(Placing { order, key, trace });
         }
     }
     let inserted =
@@ -99,7 +99,7 @@ pub(crate) async fn place_orders(
 
     let mut orders = BTreeMap::new();
     let mut events = Vec::new();
-    for Placing { order, key, trace, .. } in placings {
+    for Placing { order, key, trace } in placings {
         let Some(inserted) = inserted.get(key) else { continue };
         let (order, event) = order.place(inserted.id, inserted.created_at);
         events.push(shop_service::outbox_row(topic, &event, trace.clone())?);
@@ -118,18 +118,17 @@ enum Insertion {
 
 async fn insert_order(
     tx: &DatabaseTransaction,
-    new: &NewOrder,
-    priced: &PricedOrder,
+    priced: &PricedOrder<'_>,
     trace: &BTreeMap<String, String>,
     answer_timeout: Duration,
 ) -> Result<Insertion, Error> {
-    for key in &new.stored_keys() {
-        let placing = Placing { order: priced.clone(), key, fingerprint: new.fingerprint(), trace };
+    for key in &priced.request.stored_keys() {
+        let placing = Placing { order: priced.clone(), key, trace };
         let inserted = store::orders::insert(tx, slice::from_ref(&placing), answer_timeout).await?;
         if let Some(inserted) = inserted.ok_or(Error::RestorePending)?.remove(key) {
             return Ok(Insertion::New(inserted));
         }
-        if let Some(placed) = find_repeat(tx, new).await? {
+        if let Some(placed) = find_repeat(tx, priced.request).await? {
             return Ok(Insertion::Repeat(placed));
         }
     }

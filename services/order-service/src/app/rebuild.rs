@@ -3,14 +3,10 @@
 use std::time::Duration;
 
 use events::{Envelope, Event, OrderCreated};
-use messaging::Delivery;
-use shop_service::recovery::restore::{Rebuild, record_finding};
 use sea_orm::{DatabaseTransaction, DbErr};
+use shop_service::recovery::restore::{Delivery, Rebuild, record_finding};
 
-use super::{
-    apply_answers::apply,
-    transitions::{Transitions, save_transitions},
-};
+use super::{apply_answers::apply, transitions::apply_to_all};
 use crate::{
     Error,
     domain::{Input, NewOrder, OrderStatus},
@@ -69,20 +65,9 @@ impl Rebuilder {
             return Ok(());
         }
 
-        let before = sagas::lock(tx, repeats).await?;
-        let mut after = before.clone();
-        let mut transitions = Vec::new();
-        for (order_id, locked) in &mut after {
-            transitions.push(Transitions {
-                order_id: *order_id,
-                // A reason of its own would be unreadable for version 1.6.0.
-                steps: locked.saga.apply(Input::CancelRequested)?,
-                cause: "repeated_request".to_owned(),
-                event_id: None,
-                trace: locked.trace.clone(),
-            });
-        }
-        save_transitions(tx, &self.topic, &before, &after, &transitions).await
+        let orders = sagas::lock(tx, repeats).await?;
+        // A cancel reason of its own would be unreadable for version 1.6.0 during a rolling upgrade.
+        apply_to_all(tx, &self.topic, &orders, Input::CancelRequested, "repeated_request").await
     }
 }
 

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::{
     Error,
-    domain::{Saga, Step},
+    domain::{Input, Saga, Step},
     store::sagas::{self, HistoryRow, Locked},
 };
 
@@ -30,6 +30,29 @@ pub(super) struct Transitions {
     pub(super) cause: String,
     pub(super) event_id: Option<Uuid>,
     pub(super) trace: BTreeMap<String, String>,
+}
+
+/// Applies `input` to each of the locked orders in `before`, and saves the transitions. Their events continue each
+/// order's own trace.
+pub(super) async fn apply_to_all(
+    tx: &DatabaseTransaction,
+    topic: &str,
+    before: &BTreeMap<OrderId, Locked>,
+    input: Input<'_>,
+    cause: &str,
+) -> Result<(), Error> {
+    let mut after = before.clone();
+    let mut transitions = Vec::new();
+    for (order_id, locked) in &mut after {
+        transitions.push(Transitions {
+            order_id: *order_id,
+            steps: locked.saga.apply(input)?,
+            cause: cause.to_owned(),
+            event_id: None,
+            trace: locked.trace.clone(),
+        });
+    }
+    save_transitions(tx, topic, before, &after, &transitions).await
 }
 
 /// Saves the orders in `after` that differ from `before`. Records each transition in `order_history`, and appends its
@@ -60,7 +83,7 @@ pub(super) async fn save_transitions(
     sagas::insert_history(tx, &history).await?;
     record_metrics(&history, before);
 
-    let appended = outbox::internal::append_with_spans(tx, events).await?;
+    let appended = outbox::append_with_spans(tx, events).await?;
     for (span, row) in appended.spans.iter().zip(&history) {
         record_status(span, row.step);
     }

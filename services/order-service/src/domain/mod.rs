@@ -7,6 +7,7 @@ mod saga;
 mod state_names;
 
 pub use invalid::Invalid;
-pub use new_order::{MenuItem, NewOrder, RequestedLine};
-pub use order::{Order, PricedOrder};
+pub use new_order::NewOrder;
+pub(crate) use new_order::{MenuItem, PricedOrder, RequestedLine};
+pub use order::Order;
 pub use saga::{Input, OrderStatus, PaymentAnswer, Refused, Saga, Step, StockAnswer};

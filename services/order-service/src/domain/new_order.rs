@@ -1,11 +1,12 @@
-//! Validates a requested order and prices it from the menu.
+//! Validates a requested order, prices it from the menu, and builds its `order.created` event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use events::{OrderCreated, Sku};
+use events::{Event, OrderCreated, OrderId, OrderLine, Sku};
 use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
 
-use super::{Invalid, Order, PricedOrder};
+use super::{Invalid, Order, OrderStatus, PaymentAnswer, Saga, StockAnswer};
 
 const MAX_CUSTOMER_CHARS: usize = 200;
 const MAX_TOKEN_CHARS: usize = 100;
@@ -16,20 +17,20 @@ const KEY_LENGTH: std::ops::RangeInclusive<usize> = 16..=255;
 
 /// One line of a requested order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RequestedLine {
+pub(crate) struct RequestedLine {
     /// The product to order.
-    pub sku: Sku,
+    pub(crate) sku: Sku,
     /// The number of units.
-    pub quantity: i32,
+    pub(crate) quantity: i32,
 }
 
 /// The price of a SKU on the menu.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MenuItem {
+pub(crate) struct MenuItem {
     /// The unit price in minor units, such as cents. It is greater than zero.
-    pub price_minor: i64,
+    pub(crate) price_minor: i64,
     /// The ISO 4217 currency code.
-    pub currency: String,
+    pub(crate) currency: String,
 }
 
 /// A validated order request that has not been checked against the menu yet.
@@ -46,7 +47,7 @@ impl NewOrder {
     ///
     /// # Errors
     /// Returns an error that names the first invalid field.
-    pub fn parse(
+    pub(crate) fn parse(
         customer: String,
         lines: Vec<RequestedLine>,
         idempotency_key: String,
@@ -91,14 +92,12 @@ impl NewOrder {
     }
 
     /// Returns the SKUs to look up on the menu.
-    #[must_use]
-    pub fn skus(&self) -> Vec<String> {
+    pub(crate) fn skus(&self) -> Vec<String> {
         self.lines.iter().map(|line| line.sku.0.clone()).collect()
     }
 
     /// Returns the idempotency key that the client sent.
-    #[must_use]
-    pub fn idempotency_key(&self) -> &str {
+    pub(crate) fn idempotency_key(&self) -> &str {
         &self.idempotency_key
     }
 
@@ -123,8 +122,7 @@ impl NewOrder {
     }
 
     /// Hashes the request body, to detect an idempotency key that is reused for a different request.
-    #[must_use]
-    pub fn fingerprint(&self) -> Vec<u8> {
+    pub(crate) fn fingerprint(&self) -> Vec<u8> {
         let mut hash = Sha256::new();
         // Each string is prefixed with its length, so that different bodies cannot produce the same bytes.
         let mut text = |text: &str| {
@@ -144,11 +142,11 @@ impl NewOrder {
     ///
     /// # Errors
     /// Returns an error if a SKU is not on the menu, if the lines have different currencies, or if the total overflows.
-    pub fn price(self, menu: &BTreeMap<Sku, MenuItem>) -> Result<PricedOrder, Invalid> {
+    pub(crate) fn price(&self, menu: &BTreeMap<Sku, MenuItem>) -> Result<PricedOrder<'_>, Invalid> {
         let mut priced = Vec::with_capacity(self.lines.len());
         let mut total: i64 = 0;
         let mut currency: Option<String> = None;
-        for (position, line) in self.lines.into_iter().enumerate() {
+        for (position, line) in self.lines.iter().enumerate() {
             let field = format!("lines[{position}].sku");
             let Some(item) = menu.get(&line.sku) else {
                 return Err(Invalid::new(field, format!("`{}` is not on the menu", line.sku)));
@@ -160,22 +158,54 @@ impl NewOrder {
             total = sum
                 .and_then(|sum| total.checked_add(sum))
                 .ok_or_else(|| Invalid::new("lines", "the total price is too large"))?;
-            priced.push(events::OrderLine {
-                sku: line.sku,
+            priced.push(OrderLine {
+                sku: line.sku.clone(),
                 quantity: line.quantity,
                 unit_price_minor: item.price_minor,
             });
         }
         let currency = currency.ok_or_else(|| Invalid::new("lines", "must not be empty"))?;
-        let Self { customer, idempotency_key, payment_token, .. } = self;
-        Ok(PricedOrder {
-            customer,
-            idempotency_key,
-            lines: priced,
-            total_minor: total,
+        Ok(PricedOrder { request: self, lines: priced, total_minor: total, currency })
+    }
+}
+
+/// A validated and priced order that has no id yet.
+#[derive(Debug, Clone)]
+pub(crate) struct PricedOrder<'a> {
+    pub(crate) request: &'a NewOrder,
+    /// The products, with their quantities and unit prices.
+    pub(crate) lines: Vec<OrderLine>,
+    /// The total price of all lines, in minor units.
+    pub(crate) total_minor: i64,
+    /// The ISO 4217 currency code.
+    pub(crate) currency: String,
+}
+
+impl PricedOrder<'_> {
+    /// Returns the pending order and its `order.created` event.
+    pub(crate) fn place(self, id: OrderId, created_at: OffsetDateTime) -> (Order, Event) {
+        let Self { request, lines, total_minor, currency } = self;
+        let saga = Saga {
+            order_id: id,
+            total_minor,
+            currency: currency.clone(),
+            status: OrderStatus::Pending,
+            stock: StockAnswer::None,
+            payment: PaymentAnswer::None,
+            cancel_reason: None,
+            version: 1,
+        };
+        let event = Event::OrderCreated(OrderCreated {
+            order_id: id,
+            version: saga.version,
+            customer: Some(request.customer.clone()),
+            idempotency_key: Some(request.idempotency_key.clone()),
+            lines: lines.clone(),
+            total_minor,
             currency,
-            payment_token,
-        })
+            payment_token: request.payment_token.clone(),
+        });
+        (Order { saga, customer: request.customer.clone(), lines, created_at }, event)
     }
 }
 
@@ -245,7 +275,8 @@ mod tests {
             (Sku("gold".to_owned()), item(i64::MAX / 2, "EUR")),
             (Sku("bagel".to_owned()), item(1, "USD")),
         ]);
-        let priced = order(vec![line("latte", 2), line("mocha", 1)]).price(&menu).unwrap();
+        let valid = order(vec![line("latte", 2), line("mocha", 1)]);
+        let priced = valid.price(&menu).unwrap();
         assert_eq!((priced.total_minor, priced.currency.as_str()), (1290, "EUR"));
         assert_eq!(order(vec![line("gold", 3)]).price(&menu).unwrap_err().field, "lines");
         assert_eq!(order(vec![line("tea", 1)]).price(&menu).unwrap_err().field, "lines[0].sku");

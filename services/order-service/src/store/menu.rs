@@ -1,4 +1,5 @@
 //! Table `menu`.
+#![expect(unreachable_pub, reason = "SeaORM derives public items from the model")]
 
 use std::collections::BTreeMap;
 

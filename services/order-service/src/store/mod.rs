@@ -10,6 +10,7 @@ pub(crate) mod sagas;
 
 use database::{Migration, migration};
 use events::OrderId;
+use shop_service::recovery;
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -19,7 +20,7 @@ pub fn migrations() -> Vec<Migration> {
     all.push(migration!("order_service", "0001_create_orders"));
     all.push(migration!("order_service", "0002_join_answers"));
     all.push(migration!("order_service", "0003_oldest_confirmed"));
-    all.extend(shop_service::recovery::migrations());
+    all.extend(recovery::migrations());
     all.push(migration!("order_service", "0004_never_reuse_numbers"));
     all.push(migration!("order_service", "0005_create_pipeline_probe"));
     all.extend(database::audit::migrations());

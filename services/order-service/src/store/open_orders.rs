@@ -1,7 +1,7 @@
 //! Counts the orders that are neither completed nor cancelled.
 
 use sea_orm::{DatabaseConnection, DbErr, FromQueryResult};
-use shop_service::internal::statement;
+use shop_service::statement;
 
 /// Counts the pending and confirmed orders. Each of these two statuses has a partial index, so the cost does not depend
 /// on the number of finished orders.

@@ -1,4 +1,5 @@
 //! Table `order_lines`.
+#![expect(unreachable_pub, reason = "SeaORM derives public items from the model")]
 
 use sea_orm::entity::prelude::*;
 
@@ -15,19 +16,6 @@ pub struct Model {
 }
 
 #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
-pub enum Relation {
-    #[sea_orm(
-        belongs_to = "super::orders::Entity",
-        from = "Column::OrderId",
-        to = "super::orders::Column::Id"
-    )]
-    Order,
-}
-
-impl Related<super::orders::Entity> for Entity {
-    fn to() -> RelationDef {
-        Relation::Order.def()
-    }
-}
+pub enum Relation {}
 
 impl ActiveModelBehavior for ActiveModel {}

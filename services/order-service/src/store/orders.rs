@@ -1,16 +1,17 @@
 //! Table `orders`.
+#![expect(unreachable_pub, reason = "SeaORM derives public items from the model")]
 
 use std::{collections::BTreeMap, time::Duration};
 
-use database::internal::TracedStatement;
-use events::{CancelReason, OrderId, OrderLine, Sku};
+use database::TracedStatement;
+use events::{OrderId, OrderLine, Sku};
 use sea_orm::{QueryOrder, QuerySelect, TransactionTrait, entity::prelude::*};
-use shop_service::internal::statement;
+use shop_service::statement;
 use time::OffsetDateTime;
 
-use crate::domain::{Order, OrderStatus, PaymentAnswer, PricedOrder, Saga, StockAnswer};
+use crate::domain::{Order, PricedOrder};
 
-use super::order_lines;
+use super::{order_lines, sagas::SagaColumns};
 
 #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
 #[sea_orm(table_name = "orders")]
@@ -33,16 +34,7 @@ pub struct Model {
 }
 
 #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
-pub enum Relation {
-    #[sea_orm(has_many = "super::order_lines::Entity")]
-    Lines,
-}
-
-impl Related<order_lines::Entity> for Entity {
-    fn to() -> RelationDef {
-        Relation::Lines.def()
-    }
-}
+pub enum Relation {}
 
 impl ActiveModelBehavior for ActiveModel {}
 
@@ -82,9 +74,8 @@ const INSERT: &str = "
 
 /// An order to insert.
 pub(crate) struct Placing<'a> {
-    pub(crate) order: PricedOrder,
+    pub(crate) order: PricedOrder<'a>,
     pub(crate) key: &'a str,
-    pub(crate) fingerprint: Vec<u8>,
     pub(crate) trace: &'a BTreeMap<String, String>,
 }
 
@@ -104,13 +95,14 @@ pub(crate) async fn insert(
     orders: &[Placing<'_>],
     answer_timeout: Duration,
 ) -> Result<Option<BTreeMap<String, Inserted>>, DbErr> {
-    let rows = (1..).zip(orders).map(|(position, Placing { order, key, trace, .. })| {
+    let rows = (1..).zip(orders).map(|(position, Placing { order, key, trace })| {
         serde_json::json!({
-            "key": key, "customer": order.customer, "total_minor": order.total_minor, "currency": order.currency,
-            "lines": order.lines, "trace": trace, "position": position,
+            "key": key, "customer": order.request.customer(), "total_minor": order.total_minor,
+            "currency": order.currency, "lines": order.lines, "trace": trace, "position": position,
         })
     });
-    let fingerprints: Vec<Vec<u8>> = orders.iter().map(|placing| placing.fingerprint.clone()).collect();
+    let fingerprints: Vec<Vec<u8>> =
+        orders.iter().map(|placing| placing.order.request.fingerprint()).collect();
     let values = [rows.collect::<Json>().into(), fingerprints.into(), answer_timeout.as_secs_f64().into()];
 
     let mut inserted = BTreeMap::new();
@@ -199,20 +191,8 @@ async fn with_lines(db: &impl ConnectionTrait, rows: Vec<Model>) -> Result<Vec<O
 }
 
 fn order(row: Model, lines: Vec<OrderLine>) -> Result<Order, DbErr> {
-    let unknown =
-        |what: &str, found: &str| DbErr::Type(format!("order {} has the unknown {what} {found}", row.id));
-    let reason = row.cancel_reason.as_deref();
-    let saga = Saga {
-        order_id: OrderId(row.id),
-        total_minor: row.total_minor,
-        currency: row.currency,
-        status: OrderStatus::parse(&row.status).ok_or_else(|| unknown("status", &row.status))?,
-        stock: StockAnswer::parse(&row.stock).ok_or_else(|| unknown("stock", &row.stock))?,
-        payment: PaymentAnswer::parse(&row.payment).ok_or_else(|| unknown("payment", &row.payment))?,
-        cancel_reason: reason
-            .map(|reason| CancelReason::parse(reason).ok_or_else(|| unknown("cancel reason", reason)))
-            .transpose()?,
-        version: row.version,
-    };
+    let Model { id, total_minor, currency, status, stock, payment, cancel_reason, version, .. } = row;
+    let saga =
+        SagaColumns { id, total_minor, currency, status, stock, payment, cancel_reason, version }.parse()?;
     Ok(Order { saga, customer: row.customer, lines, created_at: row.created_at })
 }

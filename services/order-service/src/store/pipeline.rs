@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use events::OrderId;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr};
-use shop_service::internal::statement;
+use shop_service::statement;
 
 use super::ids;
 
@@ -34,7 +34,8 @@ const EXTEND_DEADLINES: &str = "
      -- With `status = 'pending'`, the planner could use the partial index instead of the primary key.
      where id = order_id and status not in ('confirmed', 'completed', 'cancelled')";
 
-/// Whoever holds the row is about to record the same, or holds it only briefly. The interval limits dead row versions.
+/// Skips the row if it is locked, because the other transaction records the same or holds the lock only briefly. The
+/// interval limits dead row versions.
 const RECORD_ANSWER: &str = "
     update pipeline_probe set answered_at = clock_timestamp()
      where only_row = (select only_row from pipeline_probe

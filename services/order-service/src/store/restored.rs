@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use events::{Envelope, OrderCreated, OrderId};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 use serde_json::json;
-use shop_service::internal::statement;
+use shop_service::statement;
 
 use crate::domain::NewOrder;
 

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use database::internal::TracedStatement;
+use database::TracedStatement;
 use events::{CancelReason, OrderId};
-use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
-use shop_service::internal::statement;
+use sea_orm::{
+    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, FromQueryResult, QueryResult, Value,
+};
+use shop_service::statement;
 use uuid::Uuid;
 
 use crate::domain::{OrderStatus, PaymentAnswer, Saga, Step, StockAnswer};
@@ -60,6 +62,41 @@ pub(crate) struct Locked {
     pub(crate) saga: Saga,
     pub(crate) trace: BTreeMap<String, String>,
     pub(crate) age_s: f64,
+}
+
+/// The columns of `orders` that hold a [`Saga`].
+#[derive(FromQueryResult)]
+pub(super) struct SagaColumns {
+    pub(super) id: i64,
+    pub(super) total_minor: i64,
+    pub(super) currency: String,
+    pub(super) status: String,
+    pub(super) stock: String,
+    pub(super) payment: String,
+    pub(super) cancel_reason: Option<String>,
+    pub(super) version: i64,
+}
+
+impl SagaColumns {
+    pub(super) fn parse(self) -> Result<Saga, DbErr> {
+        let Self { id, total_minor, currency, status, stock, payment, cancel_reason, version } = self;
+        let order_id = OrderId(id);
+        let unknown =
+            |what: &str, found: &str| DbErr::Type(format!("{order_id} has the unknown {what} {found}"));
+
+        Ok(Saga {
+            order_id,
+            total_minor,
+            currency,
+            status: OrderStatus::parse(&status).ok_or_else(|| unknown("status", &status))?,
+            stock: StockAnswer::parse(&stock).ok_or_else(|| unknown("stock", &stock))?,
+            payment: PaymentAnswer::parse(&payment).ok_or_else(|| unknown("payment", &payment))?,
+            cancel_reason: cancel_reason
+                .map(|reason| CancelReason::parse(&reason).ok_or_else(|| unknown("cancel reason", &reason)))
+                .transpose()?,
+            version,
+        })
+    }
 }
 
 /// A row of `order_history`: one transition and its cause.
@@ -137,26 +174,9 @@ pub(crate) async fn insert_history(tx: &DatabaseTransaction, rows: &[HistoryRow<
 }
 
 fn read_locked(row: &QueryResult) -> Result<(OrderId, Locked), DbErr> {
-    let order_id = OrderId(row.try_get("", "id")?);
-    let unknown = |what: &str, found: &str| DbErr::Type(format!("{order_id} has the unknown {what} {found}"));
-    let text = |column: &str| row.try_get::<String>("", column);
-    let (status, stock, payment) = (text("status")?, text("stock")?, text("payment")?);
-    let reason: Option<String> = row.try_get("", "cancel_reason")?;
-    let cancel_reason = reason
-        .map(|reason| CancelReason::parse(&reason).ok_or_else(|| unknown("cancel reason", &reason)))
-        .transpose()?;
-    let saga = Saga {
-        order_id,
-        total_minor: row.try_get("", "total_minor")?,
-        currency: text("currency")?,
-        status: OrderStatus::parse(&status).ok_or_else(|| unknown("status", &status))?,
-        stock: StockAnswer::parse(&stock).ok_or_else(|| unknown("stock", &stock))?,
-        payment: PaymentAnswer::parse(&payment).ok_or_else(|| unknown("payment", &payment))?,
-        cancel_reason,
-        version: row.try_get("", "version")?,
-    };
+    let saga = SagaColumns::from_query_result(row, "")?.parse()?;
     // Treat an unreadable trace context as empty, so that a tracing problem cannot block the order. This should never
     // happen, because only this service writes the column.
-    let trace = serde_json::from_str(&text("trace")?).unwrap_or_default();
-    Ok((order_id, Locked { saga, trace, age_s: row.try_get("", "age_s")? }))
+    let trace = serde_json::from_str(&row.try_get::<String>("", "trace")?).unwrap_or_default();
+    Ok((saga.order_id, Locked { saga, trace, age_s: row.try_get("", "age_s")? }))
 }

@@ -13,7 +13,7 @@ const FINISH: &str = "update orders set status = 'cancelled', cancel_reason = 'r
 
 #[tokio::test]
 async fn new_orders_are_rejected_while_too_many_orders_are_open() {
-    let shop = Shop::open_with_all(|all| all.max_open = 3).await;
+    let shop = Shop::open_with(|settings| settings.orders.max_open = 3).await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     for _ in 0..3 {
         place().await.unwrap();

@@ -5,7 +5,7 @@ use events::{
     Event, OrderId, PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined, PaymentVoided,
     StockCommitted, StockRejected, StockReleased, StockReserved,
 };
-use order_service::{Error, migrations, serve, settings};
+use order_service::{migrations, serve, settings};
 use proto::order::v1::order_service_client::OrderServiceClient;
 use testkit::{ShopRecord, TestDatabase};
 use tokio::{net::TcpListener, task::JoinHandle};
@@ -19,7 +19,7 @@ pub(crate) struct ConsumingShop {
     pub(crate) topic: String,
     pub(crate) client: OrderServiceClient<Channel>,
     shutdown: CancellationToken,
-    running: JoinHandle<Result<(), Error>>,
+    running: JoinHandle<anyhow::Result<()>>,
 }
 
 impl ConsumingShop {
@@ -34,8 +34,8 @@ impl ConsumingShop {
         settings.database = database.options();
         settings.kafka = kafka;
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
-        settings.consumer.topics = vec![topic.clone()];
-        settings.consumer.group = format!("{topic}-group");
+        settings.consumer.options.topics = vec![topic.clone()];
+        settings.consumer.options.group = format!("{topic}-group");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let shutdown = CancellationToken::new();

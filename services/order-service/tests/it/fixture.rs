@@ -1,6 +1,6 @@
 //! Test fixture: a running order-service with its own database.
 
-use order_service::{migrations, serve_with, settings};
+use order_service::{migrations, serve, settings};
 use proto::order::v1::{
     OrderLine, PlaceOrderRequest, PlaceOrderResponse, order_service_client::OrderServiceClient,
 };
@@ -15,7 +15,7 @@ pub(crate) struct Shop {
     pub(crate) client: OrderServiceClient<Channel>,
     pub(crate) channel: Channel,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) running: tokio::task::JoinHandle<Result<(), order_service::Error>>,
+    pub(crate) running: tokio::task::JoinHandle<anyhow::Result<()>>,
 }
 
 impl Shop {
@@ -23,23 +23,18 @@ impl Shop {
         Self::open_with(|_| ()).await
     }
 
-    pub(crate) async fn open_with(change: impl FnOnce(&mut order_service::settings::Settings)) -> Self {
-        Self::open_with_all(|all| change(&mut all.base)).await
-    }
-
-    pub(crate) async fn open_with_all(change: impl FnOnce(&mut settings::AllSettings)) -> Self {
+    pub(crate) async fn open_with(change: impl FnOnce(&mut settings::Settings)) -> Self {
         let database = testkit::database(migrations()).await;
-        let mut all = settings::load_all(None).unwrap();
-        let settings = &mut all.base;
+        let mut settings = settings::load(None).unwrap();
         settings.database = database.options();
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
         settings.grpc.watch_interval_ms = 10.try_into().unwrap();
         settings.orders.background = false;
-        change(&mut all);
+        change(&mut settings);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(serve_with(all, auth::Guard::default(), listener, shutdown.clone()));
+        let running = tokio::spawn(serve(settings, listener, shutdown.clone()));
         let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();
         let client = OrderServiceClient::new(channel.clone()).max_encoding_message_size(16 << 20);
         Self { database, client, channel, shutdown, running }

@@ -3,7 +3,11 @@
 use database::Migration;
 use nix::sys::signal::Signal;
 use order_service::migrations;
-use testkit::{Service, free_address, run_to_end, until};
+use proto::order::v1::order_service_client::OrderServiceClient;
+use testkit::{Observer, Service, free_address, run_to_end, until};
+use tonic::Code;
+
+use crate::fixture::order;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_order-service");
 
@@ -127,6 +131,33 @@ async fn service_reports_ready_only_while_its_database_is_reachable() {
         ("BREW__RELAY__IN_PROCESS", "true"),
     ];
     testkit::assert_readiness_follows_database(PROGRAM, &database, &settings).await;
+}
+
+#[tokio::test]
+async fn service_refuses_orders_and_names_migrate_until_its_schema_is_current() {
+    let database = testkit::database(migrations()).await;
+    let newest = Vec::from_iter(migrations().pop());
+    database::revert(&database.pool().await, newest).await.unwrap();
+    let grpc = free_address();
+    let settings = [
+        ("BREW__DATABASE__URL", database.url.as_str()),
+        ("BREW__GRPC__ADDRESS", grpc.as_str()),
+        ("BREW__ORDERS__BACKGROUND", "false"),
+    ];
+    let observer = Observer::new().await;
+    let _service = observer.start(PROGRAM, &[], &settings);
+
+    observer.until_served("/readyz", "`order-service migrate`").await;
+    observer.until_logged(&["`order-service migrate`"]).await;
+    let connect = async || OrderServiceClient::connect(format!("http://{grpc}")).await.ok();
+    let mut client = until("the port to open", connect).await;
+    let status = client.place_order(order(&[("latte", 1)])).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unavailable);
+    assert!(status.message().contains("`order-service migrate`"), "{status:?}");
+
+    assert!(run_to_end(PROGRAM, &["migrate"], &settings).await.status.success());
+    observer.until_served("/readyz", "200 OK").await;
+    client.place_order(order(&[("latte", 1)])).await.unwrap();
 }
 
 #[tokio::test]

@@ -2,5 +2,5 @@
 //! package has all of its dependencies.
 
 #[path = "../../../../dev/compat/fixtures/1fbac7d6/sales-service/src/main.rs"]
-#[allow(dead_code, reason = "the service is only compiled")]
+#[allow(dead_code, unreachable_pub, reason = "the service is only compiled")]
 mod sales_service;

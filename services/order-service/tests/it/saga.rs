@@ -1,9 +1,11 @@
 //! Stock and payment events, timeouts and cancellations, on a real Postgres and Kafka.
 
+use std::time::Duration;
+
 use events::{Event, OrderId, PaymentAuthorized, StockCommitted};
-use inbox::{Accepted, Arrival};
 use order_service::app;
 use proto::order::v1::{CancelOrderRequest, GetOrderRequest, OrderStatus};
+use shop_service::Sweep;
 use testkit::TestDatabase;
 use tonic::Code;
 
@@ -95,13 +97,16 @@ async fn concurrent_expiry_tasks_cancel_each_overdue_order_exactly_once() {
         shop.place(order(&[("latte", 1)])).await.unwrap();
     }
     let pool = shop.database.pool().await;
-    assert_eq!(app::expire_orders(&pool, "orders").await.unwrap(), 0, "none is overdue yet");
+    let expire = async || app::expire_orders(&pool, &mut Sweep::default(), "orders", Duration::ZERO).await;
+    assert!(expire().await.is_err(), "the restore check has not passed");
+    shop.database.execute("insert into restore_check (incarnation) values (database_incarnation())").await;
+    assert_eq!(expire().await.unwrap(), 0, "none is overdue yet");
     let client = shop.database.client().await;
     client.batch_execute("update orders set answer_due_at = now() - interval '1 second'").await.unwrap();
     let sweep = async || {
         let mut count = 0;
         loop {
-            match app::expire_orders(&pool, "orders").await.unwrap() {
+            match expire().await.unwrap() {
                 0 => return count,
                 more => count += more,
             }
@@ -226,22 +231,4 @@ async fn order_deadline_is_computed_from_the_database_clock() {
     // `answer_due_at` is exactly 60 seconds after `created_at` only if both come from the database's clock.
     let exact = "select count(*) from orders where answer_due_at = created_at + interval '60 seconds'";
     assert_eq!(shop.database.number(exact).await, 1);
-}
-
-#[tokio::test]
-async fn released_entry_point_applies_an_event_once() {
-    let shop = Shop::open().await;
-    shop.place(order(&[("latte", 1)])).await.unwrap();
-    let pool = shop.database.pool().await;
-    let event = rejected();
-    let envelope = testkit::envelope_of(&event);
-
-    // Spawning shows that the future is still `Send`.
-    let task = tokio::spawn(async move {
-        let batch = [(Arrival { envelope: &envelope, first_place: None }, &event); 2];
-        app::apply_answers(&pool, CONSUMER, "orders", &batch).await
-    });
-
-    assert_eq!(task.await.unwrap().unwrap(), [Accepted::New, Accepted::Known]);
-    assert_eq!(outbox_event_types(&shop.database).await, ["order.created", "order.cancelled"]);
 }

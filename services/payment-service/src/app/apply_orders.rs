@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 
 use events::{Envelope, Event};
 use sea_orm::DatabaseTransaction;
-use shop_service::internal::Work;
+use shop_service::consumer::Work;
 
 use crate::{
     Error,
@@ -33,7 +33,7 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
         if let Some(operation) = next.call {
             calls.push(NewCall::new(payment, operation, Some(envelope.event_id.0), &envelope.trace));
         }
-        // Few cancellations need a refund, so its success would only condemn the failing voids.
+        // Few cancellations need a refund. If its success counted, the failing voids would become dead letters.
         if next.call.is_some_and(|call| call != Operation::Refund)
             || matches!(event, Event::OrderCompleted(_))
         {

@@ -10,9 +10,8 @@ mod take_call;
 pub(crate) use apply_orders::apply;
 pub use get_payment::get_payment;
 pub(crate) use rebuild::Rebuilder;
-pub use settle_call::{give_up_call, postpone_call, settle_call};
-pub(crate) use settle_call::{settle_calls, withdraw_call};
-pub(crate) use take_call::take_calls;
-pub use take_call::{Call, Pick, take_call};
+pub(crate) use settle_call::{give_up_call, withdraw_call};
+pub use settle_call::{postpone_call, settle_calls};
+pub use take_call::take_calls;
 
-pub use crate::compat::apply_orders;
+pub use crate::store::calls::{Call, Leased, Pick};

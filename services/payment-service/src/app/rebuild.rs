@@ -11,9 +11,8 @@
 use std::collections::BTreeSet;
 
 use events::{Envelope, Event};
-use messaging::Delivery;
-use shop_service::recovery::restore::Rebuild;
 use sea_orm::DatabaseTransaction;
+use shop_service::recovery::restore::{Delivery, Rebuild};
 
 use super::apply_orders::apply;
 use crate::{

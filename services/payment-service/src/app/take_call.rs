@@ -2,28 +2,18 @@
 
 use std::time::Duration;
 
-use shop_service::recovery::restore::Fence;
 use sea_orm::{DatabaseConnection, DbErr};
-use shop_service::internal::Sweep;
+use shop_service::Sweep;
 
-pub use crate::store::calls::{Call, Pick};
-use crate::{
-    Error,
-    store::calls::{self, Leased, Orders},
-};
+use crate::store::calls::{self, Leased, Orders, Pick};
 
-/// Leases one provider call that is due. `pick` selects the call, and the lease lasts at least `lease`. Returns `None`
-/// if no call is due. When the lease ends, any replica may repeat the call with the same idempotency key and body.
+/// Leases up to `limit` due calls for at least `lease`. When a lease ends, any replica may repeat the call with the
+/// same idempotency key and body. A call whose row the database refuses to change is skipped. No call is due until the
+/// restore check has passed.
 ///
 /// # Errors
-/// Returns an error if the query fails.
-pub async fn take_call(db: &DatabaseConnection, pick: Pick, lease: Duration) -> Result<Option<Call>, Error> {
-    let mut leased = calls::lease_due(Fence::Optional, db, pick, lease, 1, Orders::Except(&[])).await?;
-    Ok(leased.pop().map(|leased| leased.call))
-}
-
-/// Leases up to `limit` due calls. A call whose row the database refuses to change is skipped.
-pub(crate) async fn take_calls(
+/// Returns an error if a query fails.
+pub async fn take_calls(
     db: &DatabaseConnection,
     sweep: &mut Sweep,
     pick: Pick,
@@ -31,14 +21,14 @@ pub(crate) async fn take_calls(
     limit: usize,
 ) -> Result<Vec<Leased>, DbErr> {
     let skipped = sweep.skipped();
-    match calls::lease_due(Fence::Required, db, pick, lease, limit, Orders::Except(&skipped)).await {
+    match calls::lease_due(db, pick, lease, limit, Orders::Except(&skipped)).await {
         Err(error) if Sweep::can_bisect(&error) => sweep.begin(calls::due_orders(db, &skipped, limit).await?),
         leased => return leased,
     }
 
     let mut leased = Vec::new();
     while let Some(part) = sweep.next_part() {
-        match calls::lease_due(Fence::Required, db, pick, lease, part.len(), Orders::Only(&part)).await {
+        match calls::lease_due(db, pick, lease, part.len(), Orders::Only(&part)).await {
             Ok(calls) => leased.extend(calls),
             Err(error) => sweep.record_failure(part, error)?,
         }

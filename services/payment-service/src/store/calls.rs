@@ -5,12 +5,11 @@ use std::{
     time::Duration,
 };
 
-use database::internal::TracedStatement;
+use database::TracedStatement;
 use events::OrderId;
-use shop_service::recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use serde_json::{Value as Json, json};
-use shop_service::internal::statement;
+use shop_service::statement;
 use uuid::Uuid;
 
 use crate::domain::{Operation, Payment};
@@ -20,8 +19,6 @@ use super::parse_id;
 /// A stored provider call. Every attempt sends the same idempotency key and body.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The id of the row in `gateway_calls`.
-    pub id: i64,
     /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The operation to request from the provider.
@@ -120,8 +117,9 @@ impl Call {
 }
 
 /// A provider call that this replica has leased. No other replica takes the call until the lease ends.
-pub(crate) struct Leased {
-    pub(crate) call: Call,
+pub struct Leased {
+    /// The call to send.
+    pub call: Call,
     /// True if the provider may have executed the call before a database restore. The payment must then be looked up at
     /// the provider before the call is sent.
     pub(crate) ask_provider: bool,
@@ -188,7 +186,6 @@ pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> R
 /// Reserves up to `limit` due provider calls for this replica to send. A call that is still unfinished when its lease
 /// ends becomes due again.
 pub(crate) async fn lease_due(
-    fence: Fence,
     db: &DatabaseConnection,
     pick: Pick,
     lease: Duration,
@@ -202,34 +199,29 @@ pub(crate) async fn lease_due(
         Pick::Newest => "first_tried_at desc nulls first",
     };
     let early_attempts = if pick == Pick::LongestDue { EARLY_RETRIES } else { 0 };
-    let is_due = "state = 'pending' and due_at <= now() and (order_id = any ($4::text[])) = $5
-                  and (select coalesce(restore_check_passed(), $2))";
+    let is_due = "state = 'pending' and due_at <= now() and (order_id = any ($3::text[])) = $4
+                  and (select restore_check_passed())";
     let sql = format!(
         "
 with retries as (
     select id from gateway_calls
      where {is_due} and first_tried_at is not null and attempts <= {early_attempts}
-     order by first_tried_at limit $3 for update skip locked),
+     order by first_tried_at limit $2 for update skip locked),
 others as (
     select id from gateway_calls
      where {is_due} and id not in (table retries)
-     order by {order} limit $3 - (select count(*) from retries) for update skip locked)
+     order by {order} limit $2 - (select count(*) from retries) for update skip locked)
 update gateway_calls c
    set attempts = attempts + 1, first_tried_at = coalesce(first_tried_at, clock_timestamp()),
        due_at = clock_timestamp() + $1 * interval '1 millisecond'
   from payments p
  where p.order_id = c.order_id and c.id = any (array(table retries union all table others))
-returning c.id, c.order_id, operation, idempotency_key, request, trace::text, attempts, p.ask_provider,
+returning c.order_id, operation, idempotency_key, request, trace::text, attempts, p.ask_provider,
           (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint as age_ms,
           p.cancel_requested"
     );
-    let values = [
-        lease.into(),
-        (fence == Fence::Optional).into(),
-        (limit as i64).into(),
-        texts(listed),
-        matches!(orders, Orders::Only(_)).into(),
-    ];
+    let values =
+        [lease.into(), (limit as i64).into(), texts(listed), matches!(orders, Orders::Only(_)).into()];
     db.query_all_raw(statement(&sql, values)).await?.iter().map(leased).collect()
 }
 
@@ -258,7 +250,6 @@ fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
     let text = |column| row.try_get::<String>("", column);
     let operation = text("operation")?;
     let call = Call {
-        id: row.try_get("", "id")?,
         order_id: order_id(row)?,
         operation: Operation::parse(&operation)
             .ok_or_else(|| DbErr::Type(format!("unknown operation {operation}")))?,

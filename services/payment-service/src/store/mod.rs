@@ -1,10 +1,11 @@
 //! The service's tables, and the queries over them.
 
-pub mod calls;
+pub(crate) mod calls;
 pub(crate) mod payments;
 
 use database::{Migration, migration};
 use sea_orm::DbErr;
+use shop_service::recovery;
 
 /// Returns all migrations of this service's database.
 #[must_use]
@@ -13,7 +14,7 @@ pub fn migrations() -> Vec<Migration> {
     all.extend(inbox::migrations());
     all.push(migration!("payment_service", "0001_create_payments"));
     all.push(migration!("payment_service", "0002_calls_once"));
-    all.extend(shop_service::recovery::migrations());
+    all.extend(recovery::migrations());
     all.push(migration!("payment_service", "0003_restored_payments"));
     all.push(migration!("payment_service", "0004_find_stuck_calls"));
     all

@@ -1,12 +1,13 @@
 //! Table `payments`.
+#![expect(unreachable_pub, reason = "SeaORM derives public items from the model")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use database::internal::TracedStatement;
+use database::TracedStatement;
 use events::{OrderCreated, OrderId};
 use sea_orm::{DatabaseTransaction, QueryOrder, QuerySelect, entity::prelude::*};
 use serde_json::json;
-use shop_service::internal::statement;
+use shop_service::statement;
 
 use crate::domain::{Payment, Status};
 

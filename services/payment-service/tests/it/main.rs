@@ -5,7 +5,6 @@
 use std::{num::NonZeroUsize, time::Duration};
 
 use events::{CancelReason, Event, OrderCancelled, OrderConfirmed, OrderCreated, OrderId};
-use inbox::{Accepted, Arrival};
 use messaging::KafkaOptions;
 use payment_service::{
     app::{self, Call, Pick},
@@ -13,6 +12,7 @@ use payment_service::{
     migrations, serve, settings,
 };
 use sea_orm::DatabaseConnection;
+use shop_service::Sweep;
 use testkit::{ShopRecord, TRACEPARENT, TestDatabase};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
@@ -47,9 +47,9 @@ impl Fixture {
         settings.kafka = kafka;
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
         settings.grpc.address = "127.0.0.1:0".parse().unwrap();
-        settings.consumer.group = topic.clone();
-        settings.consumer.topics = vec![topic.clone()];
-        settings.consumer.members = NonZeroUsize::MIN;
+        settings.consumer.options.group = topic.clone();
+        settings.consumer.options.topics = vec![topic.clone()];
+        settings.consumer.options.members = NonZeroUsize::MIN;
         settings.topics.payments = format!("{topic}.payments");
         tokio::spawn(serve(settings, CancellationToken::new()));
         // The check would replay the events of the test, instead of leaving them to the consumer.
@@ -72,14 +72,27 @@ impl Fixture {
 
     /// Leases the next call, as a closed circuit breaker would.
     async fn take(&self, lease: Duration) -> Option<Call> {
-        app::take_call(&self.pool, Pick::LongestDue, lease).await.unwrap()
+        self.pick(Pick::LongestDue, lease).await
+    }
+
+    async fn pick(&self, pick: Pick, lease: Duration) -> Option<Call> {
+        let mut leased = app::take_calls(&self.pool, &mut Sweep::default(), pick, lease, 1).await.unwrap();
+        leased.pop().map(|leased| leased.call)
+    }
+
+    /// Returns whether the response was applied, which appends an event.
+    async fn settle(&self, call: &Call, outcome: &Outcome) -> bool {
+        let before = self.outbox_event_types().await.len();
+
+        app::settle_calls(&self.pool, TOPIC, &[(call, outcome)]).await.unwrap();
+        self.outbox_event_types().await.len() > before
     }
 
     /// Leases the due call and applies `outcome` as the provider's response.
     async fn answer(&self, operation: Operation, outcome: &Outcome) {
         let call = self.take(LEASE).await.expect("a call that is due");
         assert_eq!(call.operation, operation);
-        assert!(app::settle_call(&self.pool, TOPIC, &call, outcome).await.unwrap());
+        assert!(self.settle(&call, outcome).await);
     }
 
     async fn status(&self) -> Status {
@@ -137,11 +150,8 @@ async fn provider_call_is_stored_once_and_its_result_is_appended_to_the_outbox_o
     assert!(call.idempotency_key.starts_with("authorize:order-1:"), "{}", call.idempotency_key);
     assert_eq!(call.request["amount_minor"], 500);
     assert!(fixture.take(LEASE).await.is_none(), "a leased call is not leased again");
-    assert!(app::settle_call(&fixture.pool, TOPIC, &call, &done()).await.unwrap());
-    assert!(
-        !app::settle_call(&fixture.pool, TOPIC, &call, &done()).await.unwrap(),
-        "another worker's late response is ignored"
-    );
+    assert!(fixture.settle(&call, &done()).await);
+    assert!(!fixture.settle(&call, &done()).await, "another worker's late response is ignored");
     assert_eq!(fixture.outbox_event_types().await, ["payment.authorized"]);
 
     fixture.deliver(3, &confirmed()).await;
@@ -162,7 +172,7 @@ async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body(
     let second = fixture.take(LEASE).await.unwrap();
     assert_eq!((&first.idempotency_key, &first.request), (&second.idempotency_key, &second.request));
     assert_eq!((first.attempts, second.attempts), (1, 2));
-    app::postpone_call(&fixture.pool, &second, Duration::from_secs(60), "timed out").await.unwrap();
+    app::postpone_call(&fixture.pool, &second, Duration::from_secs(60), Some("timed out")).await.unwrap();
     assert!(fixture.take(LEASE).await.is_none(), "a postponed call is not due yet");
     assert_eq!(fixture.status().await, Status::Authorizing);
 }
@@ -189,7 +199,7 @@ async fn circuit_breaker_prefers_a_new_call_as_its_trial_call() {
     fixture.deliver(1, &created(500)).await;
     fixture.take(Duration::ZERO).await.unwrap();
     fixture.deliver(2, &ordered(OrderId(2), 500)).await;
-    let trial = app::take_call(&fixture.pool, Pick::Newest, LEASE).await.unwrap().unwrap();
+    let trial = fixture.pick(Pick::Newest, LEASE).await.unwrap();
     assert_eq!(trial.order_id, OrderId(2));
     assert_eq!(fixture.take(LEASE).await.unwrap().order_id, OrderId(1));
 }
@@ -254,7 +264,7 @@ async fn cancellation_voids_an_authorization_that_was_already_attempted() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await;
     let call = fixture.take(Duration::ZERO).await.unwrap();
-    app::postpone_call(&fixture.pool, &call, Duration::ZERO, "timed out").await.unwrap();
+    app::postpone_call(&fixture.pool, &call, Duration::ZERO, Some("timed out")).await.unwrap();
     fixture.deliver(2, &cancelled()).await;
     assert_eq!(fixture.status().await, Status::Authorizing);
     fixture.answer(Operation::Authorize, &done()).await;
@@ -315,21 +325,4 @@ async fn no_provider_call_is_scheduled_if_an_order_is_created_and_cancelled_in_o
     assert_eq!(fixture.status().await, Status::Cancelled);
     assert_eq!(fixture.take(LEASE).await.unwrap().request["amount_minor"], 700);
     assert!(fixture.take(LEASE).await.is_none());
-}
-
-#[tokio::test]
-async fn released_entry_point_applies_an_event_once() {
-    let database = testkit::database(migrations()).await;
-    let pool = database.pool().await;
-    let event = created(500);
-    let envelope = testkit::envelope_of(&event);
-
-    // Spawning shows that the future is still `Send`.
-    let task = tokio::spawn(async move {
-        let batch = [(Arrival { envelope: &envelope, first_place: None }, &event); 2];
-        app::apply_orders(&pool, CONSUMER, &batch).await
-    });
-
-    assert_eq!(task.await.unwrap().unwrap(), [Accepted::New, Accepted::Known]);
-    assert_eq!(database.number("select count(*) from gateway_calls").await, 1);
 }
