@@ -1,11 +1,11 @@
 //! Fills a request's body with a batch of events, up to its size limit.
 
-use handler_protocol::batch::{encode, push};
-use messaging::internal::start_span;
+use messaging::processing::start_span;
 use telemetry::spans;
 
 use crate::{
     event::{Event, envelope},
+    protocol::batch::{encode, push},
     settings::Settings,
 };
 

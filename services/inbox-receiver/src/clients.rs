@@ -7,15 +7,16 @@ use std::{
 };
 
 use futures::future::join_all;
-use handler_protocol::{batch, single};
-use inbox::internal::reason_ending;
+use inbox::reasons::reason_ending;
 use messaging::{
-    Ack, DeadLetters, Group,
-    internal::{count_retry, start_span, trace_id_of},
+    dead_letter::DeadLetters,
+    group::Group,
+    processing::{count_retry, start_span, trace_id_of},
+    producer::Ack,
 };
 use opentelemetry::{KeyValue, metrics::Histogram};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use telemetry::{Reason, catalogue, internal::Repeats, metrics, spans};
+use telemetry::{Reason, Repeats, catalogue, metrics, spans};
 use tokio::{sync::Mutex, time::timeout};
 
 use crate::{
@@ -24,6 +25,7 @@ use crate::{
     endpoint::Endpoint,
     event::{Event, envelope},
     partitions::Survey,
+    protocol::{batch, single},
     rules::{
         DeadLetter, Request,
         retry::{Answer, Failure, Outcome},
@@ -166,10 +168,10 @@ impl Clients {
         Done::DeadLettered(letters, acks)
     }
 
-    /// A lookup by time reads the log, so only a survey for a new partition makes one.
+    /// A lookup by time reads log segments, so only a survey for a new partition runs one.
     pub(crate) async fn survey(&self, started_at: Instant, has_new_partition: bool) -> Done {
         let time = self.settings.start_from.filter(|_| has_new_partition);
-        let topics = self.settings.topics();
+        let topics = &self.settings.topics;
 
         let mut logs = BTreeMap::new();
         for result in join_all(topics.iter().map(|topic| self.group.survey(topic, time))).await {

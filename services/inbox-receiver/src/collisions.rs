@@ -10,8 +10,8 @@ use std::{
 };
 
 use events::{Place, header};
-use inbox::internal::id_in;
-use messaging::{Group, RangeReader};
+use inbox::id_in;
+use messaging::{group::Group, reader::RangeReader};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -49,17 +49,16 @@ pub(crate) async fn find(settings: &Settings) -> anyhow::Result<Ids> {
 }
 
 async fn compare(settings: &Settings) -> anyhow::Result<Ids> {
-    let Settings { kafka, id_header, .. } = settings;
-    let topics = settings.topics();
+    let Settings { kafka, id_header, topics, .. } = settings;
     let group = Group::new(kafka, &settings.consumer)?;
-    let ends = group.ends(&topics).await?;
+    let ends = group.ends(topics).await?;
     let share = (SAMPLE_RECORDS / ends.iter().count().max(1) as i64).max(1);
-    let from = group.starts(&topics).await?.zip(&ends, |start, end| start.max(end - share));
+    let from = group.starts(topics).await?.zip(&ends, |start, end| start.max(end - share));
 
     let hasher = RandomState::new();
     let mut seen = HashMap::<Uuid, Seen>::new();
     let mut serial_topics = BTreeSet::new();
-    for topic in &topics {
+    for topic in topics {
         let mut reader = RangeReader::new(kafka, topic, &from, &ends);
         while let Some(records) = reader.next_batch().await? {
             for record in records {

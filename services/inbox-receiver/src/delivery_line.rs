@@ -2,10 +2,9 @@
 
 use std::io::Write;
 
-use handler_protocol::single::Attributes;
-
 use crate::{
     event::{Event, envelope},
+    protocol::single::Attributes,
     rules::{
         Request,
         retry::{Answer, Outcome},

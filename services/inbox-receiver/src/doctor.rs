@@ -1,14 +1,21 @@
 //! `inbox-receiver doctor`: checks everything that receiving needs, and changes nothing.
 
-use std::{fmt::Display, io::Write, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use anyhow::{bail, ensure};
-use inbox::internal::{ConsumerStatus, Session, TOPIC_RETENTION_FIX, consumer_status};
-use messaging::{
-    Group, admin,
-    internal::{InternalTopic, PEEK_PROBLEM, peek, validate_creation},
+use inbox::{
+    Schema, Session, TOPIC_RETENTION_FIX,
+    status::{ConsumerStatus, consumer_status},
 };
-use outbox::internal::{Finding, Level, Part, drift};
+use messaging::{
+    admin::{self, InternalTopic, validate_creation},
+    group::Group,
+    reader::{PEEK_PROBLEM, peek},
+};
+use outbox::{
+    admin::finding::{Finding, Level, Report},
+    drift::{Part, drift},
+};
 use secrecy::ExposeSecret;
 use tokio_postgres::{Client, types::Type};
 
@@ -19,8 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_SECONDS: u32 = 10;
 
 const MISSING_GRANTS: &str = "
-    select to_regclass('inbox_waiting') is not null as has_inbox,
-           (select string_agg(relnamespace::regnamespace::text, ', ') from pg_class
+    select (select string_agg(relnamespace::regnamespace::text, ', ') from pg_class
              where relname = 'inbox_offsets' and to_regclass('inbox_offsets') is null) as schemas,
            string_agg(format('grant %s on %I.%s to %I;', privilege, current_schema, name, current_user), ' ') as grants
       from (values ('processed_outbox_ids', case when $1 then 'select update delete' else 'select' end),
@@ -51,17 +57,10 @@ enum Passed {
     Warning(String),
 }
 
-pub(crate) async fn run(settings: anyhow::Result<&Settings>, json: bool) -> anyhow::Result<()> {
+/// Invalid settings become a finding.
+pub(crate) async fn check(settings: anyhow::Result<&Settings>) -> Report {
     let findings = check_all(settings).await.unwrap_or_else(|error| vec![finding("settings", Err(error))]);
-    writeln!(
-        std::io::stdout(),
-        "{}",
-        telemetry::internal::escape_controls(&Finding::format_all(&findings, json))
-    )?;
-
-    let problems = findings.iter().filter(|finding| finding.level == Level::Problem).count();
-    ensure!(problems == 0, "{problems} problem(s) found");
-    Ok(())
+    Report { findings }
 }
 
 /// Fails only if the settings are invalid.
@@ -89,8 +88,8 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
             Err(error) => findings.push(finding("waiting events", Err(error.into()))),
         }
     }
-    for topic in settings.topics() {
-        findings.push(finding(&topic, check_flow(settings, &topic).await));
+    for topic in &settings.topics {
+        findings.push(finding(topic, check_flow(settings, topic).await));
     }
     findings.push(finding("ids", check_ids(settings).await));
     findings.push(finding("pruning", Ok(check_pruning(settings, pruning_problem).await)));
@@ -102,27 +101,25 @@ fn finding(subject: &str, result: anyhow::Result<Passed>) -> Finding {
     match result.map_err(anyhow::Error::downcast) {
         Ok(Passed::Fine(found)) => new(Level::Ok, found.to_owned(), None),
         Ok(Passed::Warning(found)) => new(Level::Warning, found, None),
-        Err(Ok(Problem { found, fix })) => new(Level::Problem, found, Some(fix)),
+        Err(Ok(Problem { found, fix })) => new(Level::Problem, found, Some(fix.into())),
         Err(Err(other)) => new(Level::Problem, format!("{other:#}"), None),
     }
 }
 
-/// Fails if the inbox is missing, or if this login lacks a grant.
+/// Fails if the inbox is missing or outdated, or if this login lacks a grant.
 pub(crate) async fn connect_to_inbox(settings: &Settings) -> anyhow::Result<Client> {
-    let client = outbox::internal::connect_for_command(settings.database.url.expose_secret())
+    let client = outbox::connection::connect_for_command(settings.database.url.expose_secret())
         .await
         .map_err(|error| problem(telemetry::chain(&error), "check DATABASE_URL"))?;
     let found =
         client.query_typed_one(MISSING_GRANTS, &[(&(settings.inbox.retention_ms > 0), Type::BOOL)]).await?;
-    match found.try_get::<_, Option<&str>>("schemas")? {
-        _ if found.try_get("has_inbox")? => {}
-        Some(schemas) => {
-            bail!(problem(
-                format!("an inbox is in the schema {schemas}"),
-                "add ?schema= to DATABASE_URL, and grant USAGE on it"
-            ))
+    match (Schema::read(&client).await?, found.try_get::<_, Option<&str>>("schemas")?) {
+        (Schema::Current, _) => {}
+        (Schema::Missing, Some(schemas)) => {
+            let fix = "add ?schema= to DATABASE_URL, and grant USAGE on it";
+            bail!(problem(format!("an inbox is in the schema {schemas}"), fix))
         }
-        None => bail!(problem(
+        _ => bail!(problem(
             "the database has no current inbox",
             "outbox-publisher migrate --inbox --no-outbox"
         )),
@@ -178,7 +175,7 @@ async fn check_position(
     ensure!(status.gaps.is_empty(), problem(status.gaps.join("; "), &accept));
 
     let group = Group::new(kafka, consumer)?;
-    let starts = group.starts(&settings.topics()).await?;
+    let starts = group.starts(&settings.topics).await?;
     for row in session.query(CHECKED_OFFSETS, &[]).await? {
         let topic: &str = row.try_get("topic")?;
         let partition: i32 = row.try_get("partition")?;
@@ -196,7 +193,7 @@ async fn check_position(
     }
 
     for _ in 0..PROGRESS_SECONDS {
-        if !is_group_ahead(&group, session, &settings.topics()).await? || !group.is_stable(consumer).await? {
+        if !is_group_ahead(&group, session, &settings.topics).await? || !group.is_stable(consumer).await? {
             return Ok(Passed::Fine("no gaps"));
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -242,7 +239,7 @@ async fn check_dead_letter_topic(
     topic: &str,
 ) -> anyhow::Result<()> {
     let name = events::topic::dead_letter(topic, consumer);
-    let Some(spec) = brew_outbox::internal::spec_if_missing(kafka, &name).await? else { return Ok(()) };
+    let Some(spec) = admin::spec_if_missing(kafka, &name).await? else { return Ok(()) };
 
     let fix = format!("create {name} with your Kafka's own tools, and grant this login Write on it");
     validate_creation(kafka, &spec.of_dead_letters(), TIMEOUT)

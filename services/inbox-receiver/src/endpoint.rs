@@ -7,7 +7,6 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use credentials::{Credential, Source};
-use handler_protocol::is_rejection;
 use reqwest::{
     Certificate, Client, ClientBuilder, Method, RequestBuilder, Response, Url,
     header::{HeaderMap, HeaderValue, RETRY_AFTER},
@@ -16,10 +15,11 @@ use reqwest::{
 use secrecy::{ExposeSecret, SecretString};
 use telemetry::{
     Reason,
-    internal::{excerpt, read_limited},
+    response_body::{excerpt, read_limited},
 };
 
 use crate::{
+    protocol::is_rejection,
     rules::retry::{Answer, Outcome},
     settings,
 };
@@ -62,7 +62,7 @@ impl Endpoint {
             certificates = Certificate::from_pem_bundle(&pem).context("handler.ca_file")?;
         }
 
-        // A Secret that was made with `echo` ends with a newline.
+        // A Secret that was created with `echo` ends with a newline.
         let fixed_token = settings.token.expose_secret().trim();
         ensure!(HeaderValue::from_str(fixed_token).is_ok(), "handler.token must be one line of text");
         let token = match [fixed_token, &settings.token_file, settings.token_command.expose_secret()] {

@@ -7,8 +7,8 @@ use std::{
 };
 
 use events::{DecodeError, Envelope};
-use inbox::internal::waiting::key_text;
-use messaging::internal::{TopicPartition, Verbatim};
+use inbox::waiting::key_text;
+use messaging::{Received, TopicPartition};
 use uuid::Uuid;
 
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -26,7 +26,7 @@ pub(crate) struct WaitingRow {
 }
 
 pub(crate) struct Event {
-    pub(crate) record: Verbatim,
+    pub(crate) record: Received,
     /// `None` if the record has no valid id.
     pub(crate) id: Option<Uuid>,
     /// `None` if the record's key is null.
@@ -39,10 +39,10 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    pub(crate) fn new(record: Verbatim, generation: SystemTime, id_header: &'static str) -> Self {
+    pub(crate) fn new(record: Received, generation: SystemTime, id_header: &'static str) -> Self {
         let first_offset = record.first_place().offset;
-        let key = (!record.omissions.has_null_key).then(|| key_text(&record.key, record.aggregate()));
-        // A record without a key has no order, so its position stands in for the key.
+        let key = (!record.has_null_key).then(|| key_text(&record.key, record.aggregate()));
+        // A record without a key has no order, so its position replaces the key.
         let position = key.is_none().then_some((record.partition, first_offset));
 
         Self {
@@ -57,6 +57,6 @@ impl Event {
     }
 }
 
-pub(crate) fn envelope(record: &Verbatim, id_header: &'static str) -> Result<Envelope, DecodeError> {
+pub(crate) fn envelope(record: &Received, id_header: &'static str) -> Result<Envelope, DecodeError> {
     inbox::envelope_by_event_id(id_header, |name| record.header(name), record.aggregate())
 }

@@ -1,7 +1,7 @@
 //! Reads Kafka and posts each event to an application, which applies it with `inbox_accept`.
 //!
 //! An HTTP status is not proof. An offset passes a record only when the event's id is in the application's inbox, or
-//! when the event is stored there to wait. Start with `rules/mod.rs`. This program has no supported API.
+//! when the event is stored there to wait. Start with `rules/mod.rs`.
 
 mod batch;
 mod clients;
@@ -12,6 +12,7 @@ mod endpoint;
 mod event;
 mod monitor;
 mod partitions;
+pub mod protocol;
 mod receiver;
 mod report;
 mod retention;
@@ -20,9 +21,10 @@ mod serve;
 mod settings;
 mod store;
 
-use std::time::Duration;
+use std::{io::Write, time::Duration};
 
 use clap::{Parser, Subcommand};
+use outbox::admin::finding::{Report, Selection};
 
 /// Reads Kafka and posts each event to your application, as a CloudEvent. Set DATABASE_URL and KAFKA_BROKERS.
 #[derive(Parser)]
@@ -46,11 +48,14 @@ enum Command {
     Healthcheck,
 }
 
-#[doc(hidden)]
+/// Runs the program with the arguments of this process.
+///
+/// # Errors
+/// Returns an error if the settings are invalid, a task fails, or `doctor` finds a problem.
 pub async fn main() -> anyhow::Result<()> {
     let Args { flags, command } = Args::parse();
     if let Some(Command::Doctor { json }) = command {
-        return doctor::run(flags.load(), json).await;
+        return print_report(&doctor::check(flags.load()).await, json);
     }
     let settings = flags.load()?;
     if let Some(Command::Healthcheck) = command {
@@ -63,4 +68,13 @@ pub async fn main() -> anyhow::Result<()> {
     let result = serve::run(settings, shutdown).await;
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
     result
+}
+
+fn print_report(report: &Report, json: bool) -> anyhow::Result<()> {
+    let text = if json { report.to_json() } else { report.display(&Selection::default()) };
+    writeln!(std::io::stdout(), "{}", telemetry::escape_controls(&text))?;
+
+    let problems = report.problem_count();
+    anyhow::ensure!(problems == 0, "{problems} problem(s) found");
+    Ok(())
 }

@@ -6,12 +6,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::{ConsumerStatus, Session, consumer_status, escape_text};
-use messaging::{Group, Offsets, internal::GroupOffset};
+use inbox::{
+    Session,
+    status::{ConsumerStatus, consumer_status},
+};
+use messaging::{
+    Offsets,
+    group::{Group, GroupOffset},
+};
 use opentelemetry::KeyValue;
 use runtime::Health;
 use secrecy::ExposeSecret;
-use telemetry::{catalogue, internal::Repeats, metrics};
+use telemetry::{Repeats, catalogue, metrics};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -59,7 +65,7 @@ async fn sample_until_error(
     health: &Health,
     sample: &watch::Sender<Sample>,
 ) -> Result<Infallible, store::Error> {
-    let client = outbox::internal::connect_for_command(settings.database.url.expose_secret()).await?;
+    let client = outbox::connection::connect_for_command(settings.database.url.expose_secret()).await?;
     let session = Session::new(&client, &settings.consumer);
     let mut compared_at = Instant::now();
     let mut times_ahead = 0;
@@ -83,7 +89,7 @@ async fn sample_until_error(
         sleep((started.elapsed() * 20).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
         if compared_at.elapsed() > COMPARE_INTERVAL {
             let is_ahead =
-                timeout(store::TIMEOUT, is_group_ahead(group, session, &settings.topics())).await??;
+                timeout(store::TIMEOUT, is_group_ahead(group, session, &settings.topics)).await??;
             times_ahead = if is_ahead { times_ahead + 1 } else { 0 };
             compared_at = Instant::now();
         }
@@ -92,8 +98,8 @@ async fn sample_until_error(
 
 /// Lets `brewctl inbox status` show why this receiver is not ready. A failure must not add to those reasons.
 async fn store_problem(session: Session<'_>, problem: Option<&str>) {
-    let sql = "update inbox_consumers set problem = $2, problem_at = now() where consumer = $1";
-    if let Err(error) = session.query(sql, &[(&problem.map(escape_text), Type::TEXT)]).await {
+    let sql = "update inbox_consumers set problem = inbox_text($2), problem_at = now() where consumer = $1";
+    if let Err(error) = session.query(sql, &[(&problem.map(str::as_bytes), Type::BYTEA)]).await {
         tracing::debug!(%error, "failed to store the receiver's problem");
     }
 }

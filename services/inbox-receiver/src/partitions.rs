@@ -9,8 +9,12 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use inbox::internal::Backlog;
-use messaging::internal::{GroupOffset, ManualMember, PartitionLog, TopicPartition, Verbatim};
+use inbox::status::Backlog;
+use messaging::{
+    Received, TopicPartition,
+    consumer::ManualMember,
+    group::{GroupOffset, PartitionLog},
+};
 
 use crate::{
     event::{Event, Partition},
@@ -110,11 +114,13 @@ impl<'a> Partitions<'a> {
         self.assigned.iter_mut().for_each(|(name, assigned)| assigned.deactivate(name, delivery));
     }
 
-    pub(crate) fn receive(&mut self, record: Verbatim, delivery: &mut Delivery, id_header: &'static str) {
+    pub(crate) fn receive(&mut self, record: Received, delivery: &mut Delivery, id_header: &'static str) {
         // The poll that returned this record may also have run a rebalance.
         self.follow_rebalance(delivery);
         let name = TopicPartition { topic: record.topic.clone(), partition: record.partition };
-        let Some(next_offset) = delivery.lanes.window(&name).map(|window| window.next_offset) else { return };
+        let Some(next_offset) = delivery.queues.window(&name).map(|window| window.next_offset) else {
+            return;
+        };
         let Some((name, assigned)) = self.assigned.range_mut::<TopicPartition, _>(&name..=&name).next()
         else {
             return;
@@ -157,7 +163,7 @@ impl<'a> Partitions<'a> {
         }
 
         let Some(offset) = self.fetch_offsets.get_mut(name) else { return };
-        if let Some(window) = delivery.lanes.window(name) {
+        if let Some(window) = delivery.queues.window(name) {
             *offset = window.next_offset;
         } else if self.assigned.contains_key(name) {
             self.needs_new_member |= *offset < log.start;
@@ -182,7 +188,7 @@ impl<'a> Partitions<'a> {
         }
 
         let has_unread_records = survey.logs.iter().any(|(name, log)| {
-            delivery.lanes.window(name).is_some_and(|window| window.next_offset < log.end)
+            delivery.queues.window(name).is_some_and(|window| window.next_offset < log.end)
         });
         delivery.starvation.set_has_unread_records(has_unread_records);
 
@@ -192,7 +198,7 @@ impl<'a> Partitions<'a> {
             let Some(&log) = survey.logs.get(name) else { continue };
             assigned.log = Some(log);
             assigned.last_survey = Some(Surveyed { started_at: survey.started_at, log });
-            let Some(window) = delivery.lanes.window(name) else { continue };
+            let Some(window) = delivery.queues.window(name) else { continue };
             if !matches!(log.committed, GroupOffset::Tracked(offset) if offset <= window.stored_offset) {
                 self.member.commit(name, window.stored_offset);
             }
@@ -246,7 +252,7 @@ impl<'a> Partitions<'a> {
                 assigned.deactivate(name, delivery);
             }
             let (Some(window), Some(log), Some(generation)) =
-                (delivery.lanes.window(name), assigned.log, assigned.generation)
+                (delivery.queues.window(name), assigned.log, assigned.generation)
             else {
                 continue;
             };
@@ -273,7 +279,7 @@ impl<'a> Partitions<'a> {
     pub(crate) fn lag(&self, topic: &str, delivery: &Delivery, backlog: &[Backlog]) -> i64 {
         let lag_of = |(name, assigned): (&Partition, &Assigned)| {
             let log = assigned.last_survey.filter(|_| name.topic == topic)?.log;
-            let offset = match (delivery.lanes.window(name), log.committed) {
+            let offset = match (delivery.queues.window(name), log.committed) {
                 (Some(window), _) => window.stored_offset,
                 (None, GroupOffset::Tracked(offset) | GroupOffset::Reset(offset)) => offset,
                 (None, GroupOffset::Missing) => log.start,

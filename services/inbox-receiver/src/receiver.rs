@@ -8,8 +8,8 @@ use std::{
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use messaging::{
-    ConsumerOptions, Error,
-    internal::{ManualMember, Verbatim},
+    Error, Received,
+    consumer::{ConsumerOptions, ManualMember},
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -133,8 +133,8 @@ impl<'a> Receiver<'a> {
                 timer.as_mut().reset(wake_at);
             }
 
-            let can_poll =
-                !self.is_stopping && (!self.delivery.lanes.is_full() || now > self.had_room_at + PAUSE_AFTER);
+            let can_poll = !self.is_stopping
+                && (!self.delivery.queues.is_full() || now > self.had_room_at + PAUSE_AFTER);
             tokio::select! {
                 record = self.member.receive(), if can_poll => self.receive(record?)?,
                 Some(done) = self.running.next() => {
@@ -166,12 +166,12 @@ impl<'a> Receiver<'a> {
     }
 
     /// Takes the prefetched records too, so that they share a check.
-    fn receive(&mut self, mut next: Option<Verbatim>) -> Result<(), Error> {
+    fn receive(&mut self, mut next: Option<Received>) -> Result<(), Error> {
         let deadline = Instant::now() + TICK;
         for count in 1.. {
             let Some(record) = next.take() else { break };
             self.partitions.receive(record, &mut self.delivery, &self.clients.settings.id_header);
-            if count < RECORDS_PER_POLL && Instant::now() < deadline && !self.delivery.lanes.is_full() {
+            if count < RECORDS_PER_POLL && Instant::now() < deadline && !self.delivery.queues.is_full() {
                 next = self.member.receive().now_or_never().transpose()?.flatten();
             }
         }
@@ -220,7 +220,7 @@ impl<'a> Receiver<'a> {
     }
 
     fn pause_partitions(&mut self, now: Instant) {
-        if !self.delivery.lanes.is_full() {
+        if !self.delivery.queues.is_full() {
             self.had_room_at = now;
         }
         let permit =
@@ -295,10 +295,10 @@ impl<'a> Receiver<'a> {
         let changes = self.delivery.take_changes();
         self.reporter.log_unproved(&changes);
 
-        let lanes = &self.delivery.lanes;
+        let queues = &self.delivery.queues;
         let room =
-            if self.is_stopping { Default::default() } else { Share::ALL.map(|share| lanes.room(share)) };
-        Job::Save(Box::new(Save { partitions, changes, loaded_rows: lanes.loaded_rows(), room }))
+            if self.is_stopping { Default::default() } else { Share::ALL.map(|share| queues.room(share)) };
+        Job::Save(Box::new(Save { partitions, changes, loaded_rows: queues.loaded_rows(), room }))
     }
 
     fn finish(&mut self, done: Done) {

@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use messaging::internal::{ManualMember, count_retry};
+use messaging::{consumer::ManualMember, processing::count_retry};
 use opentelemetry::KeyValue;
 use runtime::Health;
-use telemetry::{catalogue, internal::Repeats, metrics};
+use telemetry::{Repeats, catalogue, metrics};
 use tokio::sync::watch;
 
 use crate::{
@@ -132,9 +132,9 @@ impl Reporter {
                 metrics::counter(&catalogue::CONSUMER_EVENTS).add(count, &self.labels("outcome", outcome));
             }
         }
-        for topic in self.settings.topics() {
-            let lag = partitions.lag(&topic, delivery, &self.sample.borrow().status.backlog);
-            metrics::gauge(&catalogue::CONSUMER_LAG).record(lag as f64, &self.labels("topic", &topic));
+        for topic in &self.settings.topics {
+            let lag = partitions.lag(topic, delivery, &self.sample.borrow().status.backlog);
+            metrics::gauge(&catalogue::CONSUMER_LAG).record(lag as f64, &self.labels("topic", topic));
         }
         if self.settings.handler.batch > 0 {
             let labels = [KeyValue::new("group", self.settings.consumer.as_str())];
@@ -158,7 +158,7 @@ impl Reporter {
     fn update_stuck_keys(&mut self, delivery: &Delivery, full_partitions: usize) {
         let Sample { status, has_other_database } = self.sample.borrow().clone();
         let handler = &delivery.handler;
-        let in_outage = if handler.is_down() { delivery.lanes.len().max(1) as i64 } else { 0 };
+        let in_outage = if handler.is_down() { delivery.queues.len().max(1) as i64 } else { 0 };
 
         self.set_stuck(&UNAVAILABLE, in_outage.max(status.unavailable));
         self.set_stuck(&FAILING, if handler.failures >= MANY_FAILURES { status.retrying } else { 0 });

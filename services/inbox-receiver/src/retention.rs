@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use inbox::internal::{Session, consumer_status};
-use messaging::Group;
+use inbox::{Session, status::consumer_status};
+use messaging::group::Group;
 use secrecy::ExposeSecret;
 use tokio::time::timeout;
 
@@ -23,17 +23,17 @@ pub(crate) enum Error {
     Kafka(#[from] messaging::Error),
 }
 
-/// Leaves out a deleted topic, and fails for one that the ACLs hide.
+/// Omits a deleted topic, and fails for one that the ACLs hide.
 pub(crate) async fn of_all_topics(settings: &Settings) -> Result<BTreeMap<String, Option<u64>>, Error> {
     let registered = registered_topics(settings).await?;
     let existing = Group::new(&settings.kafka, &settings.consumer)?.ends(&registered).await?;
 
     let topics: BTreeSet<String> =
-        existing.iter().map(|(topic, ..)| topic.to_owned()).chain(settings.topics()).collect();
-    Ok(messaging::retentions(&settings.kafka, &Vec::from_iter(topics), TIMEOUT).await?)
+        existing.iter().map(|(topic, ..)| topic.to_owned()).chain(settings.topics.clone()).collect();
+    Ok(messaging::admin::retentions(&settings.kafka, &Vec::from_iter(topics), TIMEOUT).await?)
 }
 
 async fn registered_topics(settings: &Settings) -> Result<Vec<String>, store::Error> {
-    let client = outbox::internal::connect_for_command(settings.database.url.expose_secret()).await?;
+    let client = outbox::connection::connect_for_command(settings.database.url.expose_secret()).await?;
     Ok(timeout(store::TIMEOUT, consumer_status(Session::new(&client, &settings.consumer))).await??.topics)
 }

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use brew_outbox::Consumer;
-use messaging::Group;
-use runtime::{Health, Supervisor, internal::return_freed_memory, poll_readiness, serve_admin};
+use messaging::group::Group;
+use runtime::{Health, Supervisor, poll_readiness, return_freed_memory, serve_admin};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +19,7 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
     let Settings { consumer: name, kafka, .. } = settings;
     let clients = Clients::new(settings)?;
     let db = database::connect_for_lookups(&settings.database).await?;
-    let topics = &*settings.topics().leak();
+    let topics = &settings.topics;
     let health = Health::default();
     let sample = watch::Sender::default();
     let mut reporter = Reporter::new(settings, health.clone(), sample.subscribe());

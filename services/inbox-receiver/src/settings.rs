@@ -1,7 +1,6 @@
 //! Loads and checks the settings. `config/default.toml` describes them.
 
 use std::{
-    net::SocketAddr,
     num::{NonZeroU16, NonZeroU64, NonZeroUsize},
     path::PathBuf,
     time::Duration,
@@ -49,7 +48,7 @@ pub(crate) struct Flags {
 #[derive(Deserialize)]
 pub(crate) struct Settings {
     pub(crate) consumer: String,
-    topics: Vec<String>,
+    pub(crate) topics: Vec<String>,
     /// A Unix time in milliseconds.
     #[serde(deserialize_with = "past_time")]
     pub(crate) start_from: Option<i64>,
@@ -58,7 +57,7 @@ pub(crate) struct Settings {
     pub(crate) drain_grace_ms: u64,
     pub(crate) handler: Handler,
     pub(crate) waiting: Limits,
-    pub(crate) admin: Admin,
+    pub(crate) admin: runtime::AdminOptions,
     pub(crate) database: database::Options,
     pub(crate) kafka: KafkaOptions,
     pub(crate) inbox: inbox::Options,
@@ -88,11 +87,6 @@ pub(crate) struct Limits {
     pub(crate) max_bytes: NonZeroU64,
 }
 
-#[derive(Deserialize)]
-pub(crate) struct Admin {
-    pub(crate) address: SocketAddr,
-}
-
 impl Flags {
     /// The result is static, because the inbox's functions need static names.
     pub(crate) fn load(self) -> anyhow::Result<&'static Settings> {
@@ -107,7 +101,7 @@ impl Flags {
             ("BREW__START_FROM", self.start_from),
             ("BREW__HANDLER__URL", self.url),
             ("BREW__HANDLER__BATCH", self.batch.map(|size| size.to_string())),
-            ("BREW__DATABASE__URL", fallback("/database/url", database::internal::url_from_environment())),
+            ("BREW__DATABASE__URL", fallback("/database/url", database::urls::url_from_environment())),
             ("BREW__KAFKA__BROKERS", fallback("/kafka/brokers", std::env::var("KAFKA_BROKERS").ok())),
         ];
         let overrides = overrides.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
@@ -118,10 +112,6 @@ impl Flags {
 }
 
 impl Settings {
-    pub(crate) fn topics(&self) -> Vec<String> {
-        self.topics.clone()
-    }
-
     pub(crate) fn policy(&self) -> Policy {
         // A retrying event holds its key, which a user who lets dead letters pass does not want for long.
         let usual_retry_for =
@@ -143,9 +133,9 @@ impl Settings {
         );
         ensure!(topic::is_name(&self.consumer), "--consumer {NAME}");
         ensure!(!self.topics.is_empty(), "--topic {NAME}");
-        for name in self.topics() {
-            ensure!(topic::is_name(&name), "--topic {NAME}");
-            let dead_letters = topic::dead_letter(&name, &self.consumer);
+        for name in &self.topics {
+            ensure!(topic::is_name(name), "--topic {NAME}");
+            let dead_letters = topic::dead_letter(name, &self.consumer);
             ensure!(
                 topic::is_name(&dead_letters),
                 "--topic and --consumer are too long for the topic {dead_letters}"

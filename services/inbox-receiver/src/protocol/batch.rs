@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use events::Envelope;
-use messaging::internal::Verbatim;
+use messaging::Received;
 use percent_encoding::{AsciiSet, percent_encode};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::single::{Attributes, IN_VALUE, other_attributes};
+use super::single::{Attributes, IN_VALUE, other_attributes};
 
 /// The content type of a batch.
 pub const CONTENT_TYPE: &str = "application/cloudevents-batch+json";
@@ -29,7 +29,7 @@ struct Element<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Payload<'a> {
-    /// The parser has checked that this is exactly one value, so it cannot leave its place.
+    /// The parser has checked that this is exactly one value, so it cannot break out of its element.
     Data(&'a RawValue),
     DataBase64(String),
     Tombstone(bool),
@@ -44,7 +44,7 @@ pub fn push(body: &mut Vec<u8>, element: &[u8]) {
 }
 
 /// Returns the record as one element of a batch.
-pub fn encode(record: &Verbatim, envelope: &Envelope) -> serde_json::Result<Vec<u8>> {
+pub fn encode(record: &Received, envelope: &Envelope) -> serde_json::Result<Vec<u8>> {
     let attributes = Attributes::of(record, envelope);
     let payload = match attributes.datacontenttype {
         None => Payload::Tombstone(true),
@@ -60,7 +60,7 @@ pub fn encode(record: &Verbatim, envelope: &Envelope) -> serde_json::Result<Vec<
 
     let mut extensions = other_attributes(record);
     extensions.remove("kafkakey");
-    extensions.extend((!record.omissions.has_null_key).then_some(("kafkakey", key.as_str())));
+    extensions.extend((!record.has_null_key).then_some(("kafkakey", key.as_str())));
     extensions.insert("kafkaposition", &position);
     extensions.insert("kafkaheaders", &headers);
     for (name, value) in envelope.trace.iter() {
@@ -73,12 +73,11 @@ pub fn encode(record: &Verbatim, envelope: &Envelope) -> serde_json::Result<Vec<
 }
 
 /// A header with a null value has no `=`.
-fn encode_headers(record: &Verbatim) -> String {
-    let raw = record.raw();
+fn encode_headers(record: &Received) -> String {
     let mut query = String::with_capacity(512);
-    for (name, value) in raw.header_names.into_iter().zip(raw.header_values) {
-        query.extend(percent_encode(name, IN_QUERY));
-        if let Some(value) = value {
+    for header in &record.headers {
+        query.extend(percent_encode(header.raw_name(), IN_QUERY));
+        if let Some(value) = &header.value {
             query.push('=');
             query.extend(percent_encode(value, IN_QUERY));
         }

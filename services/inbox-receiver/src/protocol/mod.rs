@@ -1,6 +1,5 @@
 //! The requests that an HTTP handler gets, and the meaning of its answers. `inbox-receiver` and the self-test for
-//! handlers share this crate, so that they cannot disagree. It has no supported API.
-#![doc(hidden)]
+//! handlers share this module, so that they cannot disagree.
 
 pub mod batch;
 pub mod single;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use events::{Envelope, header};
-use messaging::internal::Verbatim;
+use messaging::Received;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Serialize, de::IgnoredAny};
@@ -11,7 +11,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use uuid::Uuid;
 
 /// The binding encodes these characters, and every byte outside ASCII.
-pub(crate) const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+pub(super) const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// Common servers refuse a request with more than 8 KB of headers, or with more than 100 of them.
@@ -52,6 +52,7 @@ pub struct Attributes<'a> {
     specversion: &'static str,
     id: Uuid,
     source: &'a str,
+    /// The event's type.
     #[serde(rename = "type")]
     pub kind: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,12 +61,13 @@ pub struct Attributes<'a> {
     time: Option<String>,
     /// `None` for a tombstone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) datacontenttype: Option<&'a str>,
+    pub(super) datacontenttype: Option<&'a str>,
 }
 
 impl<'a> Attributes<'a> {
+    /// Reads the attributes from the headers of `record`.
     #[must_use]
-    pub fn of(record: &'a Verbatim, envelope: &Envelope) -> Self {
+    pub fn of(record: &'a Received, envelope: &Envelope) -> Self {
         let attribute = |names: [&str; 2]| {
             let mut values = names.into_iter().filter_map(|name| record.header(name));
             values.find(|value| (1..=MAX_ATTRIBUTE_BYTES).contains(&value.len()))
@@ -80,14 +82,14 @@ impl<'a> Attributes<'a> {
             kind: attribute([header::CLOUDEVENTS_TYPE, header::EVENT_TYPE]).unwrap_or("unknown"),
             subject: record.aggregate(),
             time: time.and_then(|time| time.format(&Rfc3339).ok()),
-            datacontenttype: (!record.omissions.has_null_value).then(|| content_type(record)),
+            datacontenttype: (!record.has_null_value).then(|| content_type(record)),
         }
     }
 }
 
 /// The request's body is the record's value.
 #[must_use]
-pub fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
+pub fn headers(record: &Received, envelope: &Envelope) -> HeaderMap {
     let attributes = Attributes::of(record, envelope);
     let mut headers = Headers::default();
     headers.add("ce-specversion", attributes.specversion);
@@ -107,7 +109,7 @@ pub fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
 
     envelope.trace.iter().for_each(|(name, value)| headers.add(name, value));
     headers.add("kafka-position", &record.place().to_string());
-    if !record.omissions.has_null_key {
+    if !record.has_null_key {
         headers.add_encoded("kafka-key", &record.key);
     }
     // The prefix keeps a producer from setting an HTTP header, such as Authorization.
@@ -131,7 +133,7 @@ pub fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
 }
 
 /// The record's `dataschema` and extensions, by their CloudEvents names.
-pub(crate) fn other_attributes(record: &Verbatim) -> BTreeMap<&str, &str> {
+pub(super) fn other_attributes(record: &Received) -> BTreeMap<&str, &str> {
     let is_valid = |name: &&str| {
         !name.is_empty()
             && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
@@ -144,7 +146,7 @@ pub(crate) fn other_attributes(record: &Verbatim) -> BTreeMap<&str, &str> {
     record.header_pairs().filter_map(attribute).collect()
 }
 
-fn content_type(record: &Verbatim) -> &str {
+fn content_type(record: &Received) -> &str {
     // With the type of a structured CloudEvent, an SDK would take the id from the body instead of `ce-id`.
     let is_usable = |given: &&str| {
         (1..=MAX_ATTRIBUTE_BYTES).contains(&given.len())

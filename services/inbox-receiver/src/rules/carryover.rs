@@ -1,4 +1,4 @@
-//! Remembers what the database does not know about the events of revoked lanes, until they are read again.
+//! Remembers what the database does not know about the events of revoked key queues, until they are read again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,13 +6,13 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-use messaging::internal::TopicPartition;
+use messaging::TopicPartition;
 
 use super::{
     Changes, Run, Share,
     retry::{Answer, History, Priority},
     window::Window,
-    work::LaneId,
+    work::QueueId,
 };
 use crate::event::{Event, KeyHash, Partition};
 
@@ -31,7 +31,7 @@ pub(crate) struct Size {
     pub(crate) bytes: usize,
 }
 
-pub(super) struct Lane {
+pub(super) struct KeyQueue {
     /// The history belongs to the first event. There is always one.
     pub(super) run: Run,
     /// The answer that the next check judges.
@@ -48,7 +48,7 @@ pub(super) struct Answered {
     pub(super) is_probe: bool,
 }
 
-impl Lane {
+impl KeyQueue {
     pub(super) fn first(&self) -> &Arc<Event> {
         &self.run.events[0]
     }
@@ -62,27 +62,27 @@ impl Lane {
 }
 
 #[derive(Default)]
-pub(crate) struct Lanes {
-    by_id: HashMap<LaneId, Lane>,
-    last_id: LaneId,
-    /// The lane to which each key's records from Kafka are added.
-    from_kafka: HashMap<(i32, KeyHash), LaneId>,
+pub(crate) struct KeyQueues {
+    by_id: HashMap<QueueId, KeyQueue>,
+    last_id: QueueId,
+    /// The key queue to which each key's records from Kafka are added.
+    from_kafka: HashMap<(i32, KeyHash), QueueId>,
     windows: BTreeMap<Partition, Window>,
-    /// The records from Kafka that are in a lane.
+    /// The records from Kafka that are in a key queue.
     unfinished: Size,
     unstored_offsets: usize,
 }
 
-impl Lanes {
+impl KeyQueues {
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    pub(super) fn get(&self, id: LaneId) -> Option<&Lane> {
+    pub(super) fn get(&self, id: QueueId) -> Option<&KeyQueue> {
         self.by_id.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: LaneId) -> Option<&mut Lane> {
+    pub(super) fn get_mut(&mut self, id: QueueId) -> Option<&mut KeyQueue> {
         self.by_id.get_mut(&id)
     }
 
@@ -96,9 +96,9 @@ impl Lanes {
             || self.unstored_offsets >= MAX_UNSTORED_OFFSETS
     }
 
-    /// Whether the lane has several records from Kafka, and no other lane has more.
-    pub(super) fn is_longest(&self, id: LaneId) -> bool {
-        let length = |id: &LaneId| self.by_id[id].run.events.len();
+    /// Whether the key queue has several records from Kafka, and no other key queue has more.
+    pub(super) fn is_longest(&self, id: QueueId) -> bool {
+        let length = |id: &QueueId| self.by_id[id].run.events.len();
         self.by_id[&id].first().row.is_none()
             && length(&id) > 1
             && self.from_kafka.values().all(|other| length(other) <= length(&id))
@@ -108,25 +108,25 @@ impl Lanes {
         self.windows.insert(partition, Window::starting_at(offset));
     }
 
-    /// Returns the partition's lanes.
+    /// Returns the partition's key queues.
     pub(super) fn revoke(&mut self, partition: &Partition) -> Vec<Run> {
         self.unstored_offsets -= self.windows.remove(partition).map_or(0, |window| window.len());
 
-        let revoked = self.by_id.iter().filter(|(_, lane)| lane.run.partition == *partition);
+        let revoked = self.by_id.iter().filter(|(_, queue)| queue.run.partition == *partition);
         let ids = Vec::from_iter(revoked.map(|(id, _)| *id));
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 
-    /// Returns the event's lane if that is new.
-    pub(super) fn receive(&mut self, partition: &Partition, event: Event) -> Option<LaneId> {
+    /// Returns the event's key queue if that is new.
+    pub(super) fn receive(&mut self, partition: &Partition, event: Event) -> Option<QueueId> {
         self.windows.get_mut(partition)?.add(event.record.offset, event.id);
         self.unstored_offsets += 1;
         self.unfinished.events += 1;
         self.unfinished.bytes += event.record.bytes();
 
         let key = (partition.partition, event.key_hash);
-        if let Some(lane) = self.from_kafka.get(&key).and_then(|id| self.by_id.get_mut(id)) {
-            lane.run.events.push_back(event.into());
+        if let Some(queue) = self.from_kafka.get(&key).and_then(|id| self.by_id.get_mut(id)) {
+            queue.run.events.push_back(event.into());
             return None;
         }
 
@@ -149,15 +149,15 @@ impl Lanes {
     }
 
     /// Returns `None` if the run's partition has been revoked.
-    pub(super) fn insert(&mut self, run: Run) -> Option<LaneId> {
+    pub(super) fn insert(&mut self, run: Run) -> Option<QueueId> {
         self.windows.get(&run.partition)?;
         self.last_id += 1;
-        self.by_id.insert(self.last_id, Lane { run, answered: None, split_size: None });
+        self.by_id.insert(self.last_id, KeyQueue { run, answered: None, split_size: None });
         Some(self.last_id)
     }
 
     fn loaded_runs(&self) -> impl Iterator<Item = &Run> {
-        self.by_id.values().filter(|lane| lane.first().row.is_some()).map(|lane| &lane.run)
+        self.by_id.values().filter(|queue| queue.first().row.is_some()).map(|queue| &queue.run)
     }
 
     pub(crate) fn loaded_rows(&self) -> Vec<i64> {
@@ -177,24 +177,24 @@ impl Lanes {
         })
     }
 
-    /// Finishes the lane's first event. Returns false if that was its last one, which ends the lane.
-    pub(super) fn advance(&mut self, id: LaneId) -> bool {
-        let Some(lane) = self.by_id.get_mut(&id).filter(|lane| lane.run.events.len() > 1) else {
+    /// Finishes the key queue's first event. Returns false if that was its last one, which ends the key queue.
+    pub(super) fn advance(&mut self, id: QueueId) -> bool {
+        let Some(queue) = self.by_id.get_mut(&id).filter(|queue| queue.run.events.len() > 1) else {
             self.remove(id);
             return false;
         };
 
-        let event = lane.first().clone();
-        let partition = lane.run.partition.clone();
-        lane.run.events.pop_front();
-        lane.run.history = History::default();
-        lane.split_size = None;
+        let event = queue.first().clone();
+        let partition = queue.run.partition.clone();
+        queue.run.events.pop_front();
+        queue.run.history = History::default();
+        queue.split_size = None;
         self.finish(&partition, &event);
         true
     }
 
-    /// Finishes all of the lane's events.
-    pub(super) fn remove(&mut self, id: LaneId) -> Option<Run> {
+    /// Finishes all of the key queue's events.
+    pub(super) fn remove(&mut self, id: QueueId) -> Option<Run> {
         let run = self.by_id.remove(&id)?.run;
         if run.events[0].row.is_none() {
             self.from_kafka.remove(&(run.partition.partition, run.events[0].key_hash));

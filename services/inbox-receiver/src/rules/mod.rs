@@ -1,17 +1,17 @@
 //! The delivery rules, as a state machine without I/O. `docs/design/receiver.md` explains them.
 //!
-//! A **lane** holds consecutive events of one key, either from Kafka or from `inbox_waiting`. Its first event takes
-//! these steps:
+//! A **key queue** holds consecutive events of one key, either from Kafka or from `inbox_waiting`. Its first event
+//! takes these steps:
 //!
 //! 1. A **check** reads whether the event is in the inbox, or is held back by a predecessor.
-//! 2. The event is posted, alone or with the first events of other lanes.
-//! 3. Another check finds its id, and the lane's next event starts. Otherwise [`retry`] decides what follows.
+//! 2. The event is posted, alone or with the first events of other key queues.
+//! 3. Another check finds its id, and the key queue's next event starts. Otherwise [`retry`] decides what follows.
 //!    The same query checks the next event, which saves a busy key one round trip in two.
 //!
-//! A lane is stored, and leaves memory, if it cannot continue or if it [starves](starvation) other keys.
+//! A key queue is stored, and leaves memory, if it cannot continue or if it [starves](starvation) other keys.
 //!
-//! The caller takes work from the `take_` methods, and passes the results back. It must run checks and [`Changes`] in
-//! turn, and revoke all partitions if one of those fails.
+//! The caller takes work from the `take_` methods, and passes the results back. It must run checks and [`Changes`]
+//! one at a time, and revoke all partitions if one of those fails.
 
 mod batch_size;
 mod carryover;
@@ -35,19 +35,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use messaging::Ack;
+use messaging::producer::Ack;
 
 use crate::event::{Event, Partition};
 use batch_size::BatchSize;
 use carryover::{Carryover, Failed};
 pub(crate) use key_queues::Size;
-use key_queues::{Answered, Lanes};
+use key_queues::{Answered, KeyQueues};
 use outage::HandlerState;
 use retry::{Answer, Failure, MAX_OVERLOAD_DELAY, Outcome, Policy, Priority, Schedule, Verdict};
 use slots::Slots;
 use starvation::Starvation;
 pub(crate) use work::{Changes, DeadLetter, Request, Run, Share, Standing, Tally, Ticket, Waiting};
-use work::{LaneId, Slot};
+use work::{QueueId, Slot};
 
 const MAX_CHECKS: usize = 1_000;
 /// How long an id may take to appear after a 2xx. Some frameworks commit after they have responded.
@@ -55,7 +55,7 @@ const PROOF_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Delivery {
     policy: Policy,
-    pub(crate) lanes: Lanes,
+    pub(crate) queues: KeyQueues,
     pending: Pending,
     pub(crate) slots: Slots,
     pub(crate) batch_size: BatchSize,
@@ -65,17 +65,17 @@ pub(crate) struct Delivery {
     pub(crate) tally: Tally,
 }
 
-/// The work that is not a request. A lane is in one of these collections, unless it waits for a slot or the caller has
-/// its ticket.
+/// The work that is not a request. A key queue is in one of these collections, unless it waits for a slot or the
+/// caller has its ticket.
 #[derive(Default)]
 struct Pending {
-    checks: VecDeque<LaneId>,
-    delayed_checks: BTreeSet<(Instant, LaneId)>,
-    dead_letters: Vec<LaneId>,
-    to_store: BTreeMap<LaneId, Schedule>,
+    checks: VecDeque<QueueId>,
+    delayed_checks: BTreeSet<(Instant, QueueId)>,
+    dead_letters: Vec<QueueId>,
+    to_store: BTreeMap<QueueId, Schedule>,
     /// The applied waiting events.
     to_delete: Vec<Arc<Event>>,
-    /// Whether one of those was the last of its lane, so that its key waits for the next load.
+    /// Whether one of those was the last of its key queue, so that its key waits for the next load.
     has_finished_run: bool,
 }
 
@@ -83,7 +83,7 @@ impl Delivery {
     pub(crate) fn new(policy: Policy) -> Self {
         Self {
             policy,
-            lanes: Lanes::default(),
+            queues: KeyQueues::default(),
             pending: Pending::default(),
             slots: Slots::new(policy.concurrency),
             batch_size: BatchSize::new(policy.max_batch),
@@ -95,36 +95,36 @@ impl Delivery {
     }
 
     pub(crate) fn assign(&mut self, partition: Partition, offset: i64) {
-        self.lanes.assign(partition, offset);
+        self.queues.assign(partition, offset);
     }
 
-    /// Forgets the partition's lanes. Later results for them are ignored.
+    /// Forgets the partition's key queues. Later results for them are ignored.
     pub(crate) fn revoke(&mut self, partition: &Partition) {
         // After a restore, these row ids can belong to other events.
         self.pending.to_delete.clear();
 
-        for Run { history, events, .. } in self.lanes.revoke(partition) {
+        for Run { history, events, .. } in self.queues.revoke(partition) {
             if let Some(id) = events[0].id
                 && (history.may_commit || self.slots.is_busy(&events[0]))
             {
                 self.carryover.add_interrupted(id);
             }
         }
-        self.slots.forget_removed(&self.lanes);
+        self.slots.forget_removed(&self.queues);
     }
 
     /// Adds a record from Kafka. Its offset must not be below the window's `next_offset`.
     pub(crate) fn receive(&mut self, partition: &Partition, event: Event) {
-        self.pending.checks.extend(self.lanes.receive(partition, event));
+        self.pending.checks.extend(self.queues.receive(partition, event));
     }
 
     /// Passes offsets that have no record, such as those of transaction markers.
     pub(crate) fn skip_to(&mut self, partition: &Partition, offset: i64) {
-        self.lanes.skip_to(partition, offset);
+        self.queues.skip_to(partition, offset);
     }
 
     pub(crate) fn load(&mut self, run: Run) {
-        self.pending.checks.extend(self.lanes.insert(run));
+        self.pending.checks.extend(self.queues.insert(run));
     }
 
     /// Ends the delays that are over. Returns the end of the next one.
@@ -142,7 +142,7 @@ impl Delivery {
 
     /// Call this before each wait, once the requests are taken.
     pub(crate) fn watch_starvation(&mut self, now: Instant) {
-        let is_blocked = self.lanes.is_full() && self.slots.has_idle() && !self.handler.is_down();
+        let is_blocked = self.queues.is_full() && self.slots.has_idle() && !self.handler.is_down();
         self.starvation.observe(is_blocked, now);
     }
 
@@ -158,25 +158,25 @@ impl Delivery {
     }
 
     pub(crate) fn checked(&mut self, ticket: Ticket, standing: Standing, now: Instant) {
-        let Ticket { lane: id, event, is_successor } = ticket;
-        let Some(lane) = self.lanes.get_mut(id) else { return };
+        let Ticket { queue: id, event, is_successor } = ticket;
+        let Some(queue) = self.queues.get_mut(id) else { return };
         if is_successor {
-            if !Arc::ptr_eq(lane.first(), &event) || self.pending.checks.back() != Some(&id) {
+            if !Arc::ptr_eq(queue.first(), &event) || self.pending.checks.back() != Some(&id) {
                 return;
             }
             self.pending.checks.pop_back();
         }
 
-        lane.run.history.may_commit |= event.id.is_some_and(|id| self.carryover.take_interrupted(id));
+        queue.run.history.may_commit |= event.id.is_some_and(|id| self.carryover.take_interrupted(id));
         if let Some(failed) = event.id.and_then(|id| self.carryover.take_unsaved(id))
             && standing == Standing::Open
         {
-            lane.run.history = failed.history;
+            queue.run.history = failed.history;
             self.pending.to_store.insert(id, failed.schedule);
             return;
         }
 
-        match (standing, lane.answered.take()) {
+        match (standing, queue.answered.take()) {
             (Standing::Applied, answered) => self.finish_first(id, answered.is_some()),
             (Standing::Held, _) => self.follow(id, Verdict::Store(Schedule::AfterPredecessors), now),
             (Standing::Open, None) => self.post_or_store(id),
@@ -184,57 +184,57 @@ impl Delivery {
         }
     }
 
-    /// A starving lane is stored between two requests, and whole. The database would release a stored tail at once,
-    /// because it does not know the events in memory.
-    fn post_or_store(&mut self, id: LaneId) {
-        let Some(lane) = self.lanes.get(id) else { return };
-        if self.starvation.is_severe() && lane.run.history.attempts == 0 && self.lanes.is_longest(id) {
-            self.starvation.record_stored_lane();
+    /// A starving key queue is stored between two requests, and whole. The database would release a stored tail at
+    /// once, because it does not know the events in memory.
+    fn post_or_store(&mut self, id: QueueId) {
+        let Some(queue) = self.queues.get(id) else { return };
+        if self.starvation.is_severe() && queue.run.history.attempts == 0 && self.queues.is_longest(id) {
+            self.starvation.record_stored_queue();
             self.pending.to_store.insert(id, Schedule::AfterPredecessors);
         } else {
-            self.slots.enqueue(id, lane);
+            self.slots.enqueue(id, queue);
         }
     }
 
-    /// Continues a lane whose first event has an answer, but is not in the inbox.
-    fn judge(&mut self, id: LaneId, answered: Answered, now: Instant) {
-        let Some(lane) = self.lanes.get_mut(id) else { return };
+    /// Continues a key queue whose first event has an answer, but is not in the inbox.
+    fn judge(&mut self, id: QueueId, answered: Answered, now: Instant) {
+        let Some(queue) = self.queues.get_mut(id) else { return };
         let waited = now - answered.at;
         if answered.answer.outcome == Outcome::Success && waited < PROOF_WAIT {
-            lane.answered = Some(answered);
+            queue.answered = Some(answered);
             self.follow(id, Verdict::RetryAfter(waited.min(PROOF_WAIT - waited)), now);
         } else if answered.events > 1 {
             self.retry_without_blame(id, &answered);
         } else {
             let answer = Arc::unwrap_or_clone(answered.answer);
-            let verdict = lane.run.history.record(answer, answered.is_probe, &self.policy);
+            let verdict = queue.run.history.record(answer, answered.is_probe, &self.policy);
             self.follow(id, verdict, now);
         }
     }
 
-    /// Continues a lane whose first event was in a failed batch.
-    fn retry_without_blame(&mut self, id: LaneId, batch: &Answered) {
-        let Some(lane) = self.lanes.get_mut(id) else { return };
+    /// Continues a key queue whose first event was in a failed batch.
+    fn retry_without_blame(&mut self, id: QueueId, batch: &Answered) {
+        let Some(queue) = self.queues.get_mut(id) else { return };
         let outcome = batch.answer.outcome;
         // The batch may still lock its ids, so their retries could block all ordinary slots.
         if matches!(outcome, Outcome::TimedOut | Outcome::Success) {
-            lane.run.history.is_unproved |= outcome == Outcome::Success;
+            queue.run.history.is_unproved |= outcome == Outcome::Success;
             let schedule = Schedule::After { delay: Duration::ZERO, priority: Priority::TimedOut };
             self.pending.to_store.insert(id, schedule);
             return;
         }
 
-        lane.split_size = Some(match outcome.failure() {
+        queue.split_size = Some(match outcome.failure() {
             // No batch is posted during an outage. A second refusal therefore suggests that one event is the cause.
-            Some(Failure::Unavailable) if lane.split_size.is_none() => batch.events,
+            Some(Failure::Unavailable) if queue.split_size.is_none() => batch.events,
             // Each half would fail slowly again, and two events are enough for a deadlock.
             _ if batch.answer.is_slow_failure() => 1,
             _ => batch.events.div_ceil(2),
         });
-        self.slots.enqueue(id, lane);
+        self.slots.enqueue(id, queue);
     }
 
-    fn follow(&mut self, id: LaneId, verdict: Verdict, now: Instant) {
+    fn follow(&mut self, id: QueueId, verdict: Verdict, now: Instant) {
         match verdict {
             Verdict::RetryAfter(delay) => self.pending.delayed_checks.extend([(now + delay, id)]),
             Verdict::Store(schedule) => self.pending.to_store.extend([(id, schedule)]),
@@ -242,16 +242,16 @@ impl Delivery {
         }
     }
 
-    fn finish_first(&mut self, id: LaneId, is_answered: bool) {
-        let Some(lane) = self.lanes.get(id) else { return };
-        match lane.run.history.attempts > 0 || is_answered {
+    fn finish_first(&mut self, id: QueueId, is_answered: bool) {
+        let Some(queue) = self.queues.get(id) else { return };
+        match queue.run.history.attempts > 0 || is_answered {
             true => self.tally.applied += 1,
             false => self.tally.duplicates += 1,
         }
         self.starvation.record_applied();
 
-        let waiting_event = lane.first().row.map(|_| lane.first().clone());
-        if self.lanes.advance(id) {
+        let waiting_event = queue.first().row.map(|_| queue.first().clone());
+        if self.queues.advance(id) {
             self.pending.checks.push_back(id);
         } else {
             self.pending.has_finished_run |= waiting_event.is_some();
@@ -259,7 +259,7 @@ impl Delivery {
         self.pending.to_delete.extend(waiting_event);
     }
 
-    /// `add` gets each event in turn, and returns false if the request has no room for it. It must accept the first.
+    /// `add` gets one event at a time, and returns false if the request has no room for it. It must accept the first.
     pub(crate) fn take_request(
         &mut self,
         now: Instant,
@@ -271,7 +271,7 @@ impl Delivery {
 
         let is_probe = self.handler.is_down();
         let max_batch = if is_probe { 1 } else { self.batch_size.next_limit(now) };
-        let request = self.slots.take(&self.lanes, max_batch, is_probe, &mut add)?;
+        let request = self.slots.take(&self.queues, max_batch, is_probe, &mut add)?;
 
         self.batch_size.start_request(request.tickets.len());
         self.handler.start_request(now);
@@ -288,14 +288,14 @@ impl Delivery {
         let answer = Arc::new(answer);
         let is_blameless =
             events > 1 && matches!(outcome.failure(), Some(Failure::Rejected | Failure::Failing));
-        for Ticket { lane: id, event, .. } in tickets {
+        for Ticket { queue: id, event, .. } in tickets {
             if !is_blameless {
                 self.handler.record(outcome, event.key_hash, slot != Slot::Ordinary, now);
             }
 
-            let Some(lane) = self.lanes.get_mut(id) else { continue };
-            lane.run.history.may_commit |= outcome.may_commit();
-            lane.answered = (outcome != Outcome::Unreachable).then(|| Answered {
+            let Some(queue) = self.queues.get_mut(id) else { continue };
+            queue.run.history.may_commit |= outcome.may_commit();
+            queue.answered = (outcome != Outcome::Unreachable).then(|| Answered {
                 answer: answer.clone(),
                 events,
                 at: now,
@@ -311,7 +311,7 @@ impl Delivery {
     pub(crate) fn take_dead_letters(&mut self) -> Vec<DeadLetter> {
         let ids = take(&mut self.pending.dead_letters);
         let dead_letter = |id| {
-            let reason = self.lanes.get(id)?.run.history.error.clone();
+            let reason = self.queues.get(id)?.run.history.error.clone();
             Some(DeadLetter { ticket: self.ticket(id)?, reason })
         };
         ids.into_iter().filter_map(dead_letter).collect()
@@ -319,8 +319,8 @@ impl Delivery {
 
     /// An event is parked only with an acknowledged dead letter. Without one, it is posted again later.
     pub(crate) fn dead_lettered(&mut self, ticket: &Ticket, ack: Option<Ack>) {
-        let Some(lane) = self.lanes.get_mut(ticket.lane) else { return };
-        let history = &mut lane.run.history;
+        let Some(queue) = self.queues.get_mut(ticket.queue) else { return };
+        let history = &mut queue.run.history;
 
         let mut schedule = Schedule::Parked { dead_letter: ack };
         if ack.is_none() {
@@ -330,12 +330,12 @@ impl Delivery {
                 priority: Priority::Retry,
             };
         }
-        self.pending.to_store.insert(ticket.lane, schedule);
+        self.pending.to_store.insert(ticket.queue, schedule);
     }
 
     /// Whether events are waiting for the next transaction.
     pub(crate) fn has_urgent_changes(&self) -> bool {
-        self.pending.has_finished_run || self.lanes.is_full() && !self.pending.to_store.is_empty()
+        self.pending.has_finished_run || self.queues.is_full() && !self.pending.to_store.is_empty()
     }
 
     /// From this call on, the changes count as committed.
@@ -345,11 +345,11 @@ impl Delivery {
         self.carryover.start_save();
 
         for (id, schedule) in take(&mut self.pending.to_store) {
-            if let Some(run) = self.lanes.remove(id) {
+            if let Some(run) = self.queues.remove(id) {
                 self.store(run, schedule, &mut changes.waiting);
             }
         }
-        self.lanes.advance_offsets(&mut changes);
+        self.queues.advance_offsets(&mut changes);
         changes
     }
 
@@ -379,13 +379,13 @@ impl Delivery {
         self.carryover.fail_save();
     }
 
-    fn ticket(&self, id: LaneId) -> Option<Ticket> {
-        Some(Ticket { lane: id, event: self.lanes.get(id)?.first().clone(), is_successor: false })
+    fn ticket(&self, id: QueueId) -> Option<Ticket> {
+        Some(Ticket { queue: id, event: self.queues.get(id)?.first().clone(), is_successor: false })
     }
 
-    fn successor_ticket(&self, id: LaneId) -> Option<Ticket> {
-        let lane = self.lanes.get(id)?;
-        lane.answered.as_ref().filter(|answered| answered.answer.outcome == Outcome::Success)?;
-        Some(Ticket { lane: id, event: lane.run.events.get(1)?.clone(), is_successor: true })
+    fn successor_ticket(&self, id: QueueId) -> Option<Ticket> {
+        let queue = self.queues.get(id)?;
+        queue.answered.as_ref().filter(|answered| answered.answer.outcome == Outcome::Success)?;
+        Some(Ticket { queue: id, event: queue.run.events.get(1)?.clone(), is_successor: true })
     }
 }

@@ -1,6 +1,6 @@
 //! Decides where reading starts in a newly assigned partition.
 
-use messaging::internal::{GroupOffset, PartitionLog};
+use messaging::group::{GroupOffset, PartitionLog};
 
 /// A row of `inbox_offsets`.
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ pub(crate) struct Start {
 /// Records that the consumer may never have read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Gap {
-    #[error("{}", inbox::internal::describe_gap(*start..*end))]
+    #[error("{}", inbox::gaps::describe_gap(*start..*end))]
     Deleted { start: i64, end: i64 },
     #[error("the topic was recreated, and the old one had been read up to offset {0}")]
     Recreated(i64),

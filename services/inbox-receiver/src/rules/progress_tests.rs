@@ -5,9 +5,9 @@
 
 use std::{collections::HashSet, time::UNIX_EPOCH};
 
-use events::{Place, internal::RawRecord};
+use events::Place;
 use fastrand::Rng;
-use messaging::internal::{TopicPartition, Verbatim};
+use messaging::{Received, TopicPartition};
 use telemetry::Reason;
 use uuid::Uuid;
 
@@ -90,8 +90,8 @@ impl<H: FnMut(&[Key], usize) -> Answer> Simulation<H> {
 
     fn event(&self, offset: Offset) -> Event {
         let key = self.log[offset as usize].to_string();
-        let raw = RawRecord { key: Some(key.as_bytes()), ..RawRecord::default() };
-        let record = Verbatim::from_raw(Place { topic: "t".to_owned(), partition: 0, offset }, raw);
+        let place = Place { topic: "t".to_owned(), partition: 0, offset };
+        let record = Received::new(place, Some(key.as_bytes()), None, []);
         Event { id: Some(Uuid::from_u128(offset as u128)), ..Event::new(record, UNIX_EPOCH, "id") }
     }
 
@@ -120,8 +120,8 @@ impl<H: FnMut(&[Key], usize) -> Answer> Simulation<H> {
 
     fn read(&mut self) {
         let end = self.log.len() as Offset;
-        let mut next = self.delivery.lanes.window(&self.partition).unwrap().next_offset;
-        while next < end && !self.delivery.lanes.is_full() {
+        let mut next = self.delivery.queues.window(&self.partition).unwrap().next_offset;
+        while next < end && !self.delivery.queues.is_full() {
             self.delivery.receive(&self.partition, self.event(next));
             next += 1;
         }
@@ -193,8 +193,8 @@ impl<H: FnMut(&[Key], usize) -> Answer> Simulation<H> {
 
     /// Does what `load.sql` does.
     fn load(&mut self, share: Share) {
-        let room = self.delivery.lanes.room(share).events;
-        let loaded = HashSet::<Offset>::from_iter(self.delivery.lanes.loaded_rows());
+        let room = self.delivery.queues.room(share).events;
+        let loaded = HashSet::<Offset>::from_iter(self.delivery.queues.loaded_rows());
         let mut due = Vec::from_iter(self.waiting.values().filter(|queue| {
             let (offset, row) = queue.first_key_value().unwrap();
             let is_first_retry = row.history.attempts <= 1 && self.now < row.due_at + Duration::from_secs(10);

@@ -119,7 +119,7 @@ pub(crate) struct History {
 pub(crate) enum Schedule {
     AfterPredecessors,
     After { delay: Duration, priority: Priority },
-    Parked { dead_letter: Option<messaging::Ack> },
+    Parked { dead_letter: Option<messaging::producer::Ack> },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -1,4 +1,4 @@
-//! Shares the concurrent requests between new events and retries, and decides which lane goes next.
+//! Shares the concurrent requests between new events and retries, and decides which key queue goes next.
 //!
 //! Retries own a quarter of the slots. They can borrow idle ones too, except for another quarter.
 
@@ -10,9 +10,9 @@ use std::{
 
 use super::{
     Request, Ticket,
-    key_queues::{Lane, Lanes},
+    key_queues::{KeyQueue, KeyQueues},
     retry::Priority,
-    work::{LaneId, Slot},
+    work::{QueueId, Slot},
 };
 use crate::event::{Event, KeyHash};
 
@@ -20,7 +20,7 @@ use crate::event::{Event, KeyHash};
 struct ByAge {
     priority: Priority,
     due_at: SystemTime,
-    lane: LaneId,
+    queue: QueueId,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,22 +28,22 @@ struct ByAttempts {
     is_unrequested: bool,
     attempts: i32,
     due_at: Reverse<SystemTime>,
-    lane: LaneId,
+    queue: QueueId,
 }
 
 impl ByAge {
-    fn of(id: LaneId, Lane { run, .. }: &Lane) -> Self {
-        Self { priority: run.share.priority(), due_at: run.due_at, lane: id }
+    fn of(id: QueueId, KeyQueue { run, .. }: &KeyQueue) -> Self {
+        Self { priority: run.share.priority(), due_at: run.due_at, queue: id }
     }
 }
 
 impl ByAttempts {
-    fn of(id: LaneId, Lane { run, .. }: &Lane) -> Self {
+    fn of(id: QueueId, KeyQueue { run, .. }: &KeyQueue) -> Self {
         Self {
             is_unrequested: run.share.priority() != Priority::Requested,
             attempts: run.history.attempts,
             due_at: Reverse(run.due_at),
-            lane: id,
+            queue: id,
         }
     }
 }
@@ -52,13 +52,13 @@ pub(crate) struct Slots {
     concurrency: usize,
     /// The number of requests in each kind of [`Slot`].
     in_use: [usize; 4],
-    /// Lets `Newest` and `Overdue` take turns if they share one slot.
+    /// Lets `Newest` and `Overdue` alternate if they share one slot.
     was_newest_last: bool,
-    /// The keys that have a request. It can outlast its lane.
+    /// The keys that have a request. It can outlast its key queue.
     busy_keys: HashSet<KeyHash>,
 
-    /// The lanes that wait for a slot. Each retry is in both sets.
-    ordinary: VecDeque<LaneId>,
+    /// The key queues that wait for a slot. Each retry is in both sets.
+    ordinary: VecDeque<QueueId>,
     retries_by_age: BTreeSet<ByAge>,
     retries_by_attempts: BTreeSet<ByAttempts>,
 }
@@ -93,25 +93,25 @@ impl Slots {
         self.busy_keys.contains(&event.key_hash)
     }
 
-    pub(super) fn enqueue(&mut self, id: LaneId, lane: &Lane) {
-        if lane.run.share.priority() == Priority::Ordinary {
+    pub(super) fn enqueue(&mut self, id: QueueId, queue: &KeyQueue) {
+        if queue.run.share.priority() == Priority::Ordinary {
             self.ordinary.push_back(id);
         } else {
-            self.retries_by_age.insert(ByAge::of(id, lane));
-            self.retries_by_attempts.insert(ByAttempts::of(id, lane));
+            self.retries_by_age.insert(ByAge::of(id, queue));
+            self.retries_by_attempts.insert(ByAttempts::of(id, queue));
         }
     }
 
-    pub(super) fn forget_removed(&mut self, lanes: &Lanes) {
-        self.ordinary.retain(|id| lanes.get(*id).is_some());
-        self.retries_by_age.retain(|entry| lanes.get(entry.lane).is_some());
-        self.retries_by_attempts.retain(|entry| lanes.get(entry.lane).is_some());
+    pub(super) fn forget_removed(&mut self, queues: &KeyQueues) {
+        self.ordinary.retain(|id| queues.get(*id).is_some());
+        self.retries_by_age.retain(|entry| queues.get(entry.queue).is_some());
+        self.retries_by_attempts.retain(|entry| queues.get(entry.queue).is_some());
     }
 
     /// A slot must be free. Only ordinary events form batches, of up to `max_batch`.
     pub(super) fn take(
         &mut self,
-        lanes: &Lanes,
+        queues: &KeyQueues,
         max_batch: usize,
         is_probe: bool,
         add: &mut impl FnMut(&Event) -> bool,
@@ -123,10 +123,10 @@ impl Slots {
         let borrowed_slot = (!is_probe && self.can_borrow()).then_some(Slot::Borrowed);
 
         let mut request = own_slot
-            .and_then(|slot| self.take_retry(lanes, slot, ahead_of_ordinary, add))
-            .or_else(|| self.take_ordinary(lanes, max_batch, add))
-            .or_else(|| self.take_retry(lanes, own_slot?, Priority::TimedOut, add))
-            .or_else(|| self.take_retry(lanes, borrowed_slot?, Priority::Retry, add))?;
+            .and_then(|slot| self.take_retry(queues, slot, ahead_of_ordinary, add))
+            .or_else(|| self.take_ordinary(queues, max_batch, add))
+            .or_else(|| self.take_retry(queues, own_slot?, Priority::TimedOut, add))
+            .or_else(|| self.take_retry(queues, borrowed_slot?, Priority::Retry, add))?;
 
         request.is_probe = is_probe;
         self.in_use[request.slot as usize] += 1;
@@ -166,54 +166,54 @@ impl Slots {
     /// Takes a retry whose priority is `lowest` or higher.
     fn take_retry(
         &mut self,
-        lanes: &Lanes,
+        queues: &KeyQueues,
         slot: Slot,
         lowest: Priority,
         add: &mut impl FnMut(&Event) -> bool,
     ) -> Option<Request> {
-        let is_free = |id: &LaneId| lanes.get(*id).is_some_and(|lane| !self.is_busy(lane.first()));
+        let is_free = |id: &QueueId| queues.get(*id).is_some_and(|queue| !self.is_busy(queue.first()));
         let id = if slot == Slot::Newest && lowest == Priority::TimedOut {
-            self.retries_by_attempts.iter().map(|entry| entry.lane).find(is_free)?
+            self.retries_by_attempts.iter().map(|entry| entry.queue).find(is_free)?
         } else {
             let eligible = self.retries_by_age.iter().take_while(|entry| entry.priority <= lowest);
-            eligible.map(|entry| entry.lane).find(is_free)?
+            eligible.map(|entry| entry.queue).find(is_free)?
         };
 
-        let lane = lanes.get(id)?;
-        self.retries_by_age.remove(&ByAge::of(id, lane));
-        self.retries_by_attempts.remove(&ByAttempts::of(id, lane));
-        add(lane.first());
-        Some(Request { tickets: vec![self.start(id, lane)], slot, is_split: false, is_probe: false })
+        let queue = queues.get(id)?;
+        self.retries_by_age.remove(&ByAge::of(id, queue));
+        self.retries_by_attempts.remove(&ByAttempts::of(id, queue));
+        add(queue.first());
+        Some(Request { tickets: vec![self.start(id, queue)], slot, is_split: false, is_probe: false })
     }
 
-    /// Takes consecutive lanes with the same limit, so that the rest of a failed batch is not mixed with new events.
+    /// Takes consecutive queues with the same limit, so that the rest of a failed batch is not mixed with new events.
     fn take_ordinary(
         &mut self,
-        lanes: &Lanes,
+        queues: &KeyQueues,
         max_batch: usize,
         add: &mut impl FnMut(&Event) -> bool,
     ) -> Option<Request> {
-        let is_free = |id: &LaneId| lanes.get(*id).is_some_and(|lane| !self.is_busy(lane.first()));
+        let is_free = |id: &QueueId| queues.get(*id).is_some_and(|queue| !self.is_busy(queue.first()));
         let index = self.ordinary.iter().position(is_free)?;
-        let limit = lanes.get(self.ordinary[index])?.batch_limit();
+        let limit = queues.get(self.ordinary[index])?.batch_limit();
         let size = max_batch.min(limit.unwrap_or(usize::MAX));
 
         let mut tickets = Vec::new();
         while tickets.len() < size
             && let Some(&id) = self.ordinary.get(index)
-            && let Some(lane) = lanes.get(id)
-            && lane.batch_limit() == limit
-            && !self.is_busy(lane.first())
-            && add(lane.first())
+            && let Some(queue) = queues.get(id)
+            && queue.batch_limit() == limit
+            && !self.is_busy(queue.first())
+            && add(queue.first())
         {
             self.ordinary.remove(index);
-            tickets.push(self.start(id, lane));
+            tickets.push(self.start(id, queue));
         }
         Some(Request { tickets, slot: Slot::Ordinary, is_split: limit.is_some(), is_probe: false })
     }
 
-    fn start(&mut self, id: LaneId, lane: &Lane) -> Ticket {
-        self.busy_keys.insert(lane.first().key_hash);
-        Ticket { lane: id, event: lane.first().clone(), is_successor: false }
+    fn start(&mut self, id: QueueId, queue: &KeyQueue) -> Ticket {
+        self.busy_keys.insert(queue.first().key_hash);
+        Ticket { queue: id, event: queue.first().clone(), is_successor: false }
     }
 }

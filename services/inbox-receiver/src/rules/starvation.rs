@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 const REPAID_PER_EVENT: Duration = Duration::from_millis(4);
 /// A shorter delay, such as a pause of the handler or the database, stores nothing.
 const LIMIT: Duration = Duration::from_secs(2);
-/// Each further lane needs this much new debt.
-const PER_LANE: Duration = Duration::from_millis(200);
+/// Each further key queue needs this much new debt.
+const PER_QUEUE: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(crate) struct Starvation {
@@ -30,7 +30,7 @@ impl Starvation {
     /// `is_blocked` holds until the next call.
     pub(super) fn observe(&mut self, is_blocked: bool, now: Instant) {
         if let Some(since) = self.blocked_since {
-            self.debt = (self.debt + (now - since)).min(LIMIT + PER_LANE / 2);
+            self.debt = (self.debt + (now - since)).min(LIMIT + PER_QUEUE / 2);
         }
         self.blocked_since = (is_blocked && self.has_unread_records).then_some(now);
     }
@@ -43,7 +43,7 @@ impl Starvation {
         self.debt >= LIMIT
     }
 
-    pub(super) fn record_stored_lane(&mut self) {
-        self.debt = LIMIT - PER_LANE;
+    pub(super) fn record_stored_queue(&mut self) {
+        self.debt = LIMIT - PER_QUEUE;
     }
 }

@@ -5,9 +5,9 @@
 
 use std::time::UNIX_EPOCH;
 
-use events::{Place, internal::RawRecord};
+use events::Place;
 use fastrand::Rng;
-use messaging::internal::{TopicPartition, Verbatim};
+use messaging::{Received, TopicPartition};
 use telemetry::Reason;
 use uuid::Uuid;
 
@@ -98,8 +98,8 @@ impl World {
 
     fn event(&self, offset: i64) -> Event {
         let key = self.keys[offset as usize].map(|key| [b'a' + key]);
-        let raw = RawRecord { key: key.as_ref().map(|key| &key[..]), ..RawRecord::default() };
-        let record = Verbatim::from_raw(Place { topic: "t".to_owned(), partition: 0, offset }, raw);
+        let place = Place { topic: "t".to_owned(), partition: 0, offset };
+        let record = Received::new(place, key.as_ref().map(|key| &key[..]), None, []);
         Event { id: Some(Uuid::from_u128(offset as u128)), ..Event::new(record, UNIX_EPOCH, "id") }
     }
 
@@ -135,7 +135,7 @@ impl World {
     }
 
     fn read(&mut self) {
-        let next = self.delivery.lanes.window(&self.partition).unwrap().next_offset;
+        let next = self.delivery.queues.window(&self.partition).unwrap().next_offset;
         for offset in next..RECORDS.min(next + self.random.i64(1..8)) {
             self.delivery.receive(&self.partition, self.event(offset));
         }
@@ -257,7 +257,7 @@ impl World {
     }
 
     fn load(&mut self) {
-        let mut loaded = self.delivery.lanes.loaded_rows();
+        let mut loaded = self.delivery.queues.loaded_rows();
         for (&offset, row) in &self.database.waiting {
             let priority = match row.schedule {
                 _ if loaded.contains(&offset) => continue,
@@ -338,7 +338,7 @@ impl World {
     }
 
     fn is_drained(&self) -> bool {
-        self.database.offset == RECORDS && self.database.waiting.is_empty() && self.delivery.lanes.is_empty()
+        self.database.offset == RECORDS && self.database.waiting.is_empty() && self.delivery.queues.is_empty()
     }
 }
 

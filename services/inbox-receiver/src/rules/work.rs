@@ -12,13 +12,13 @@ use uuid::Uuid;
 use super::retry::{History, Priority, Schedule};
 use crate::event::{Event, Partition};
 
-pub(super) type LaneId = u64;
+pub(super) type QueueId = u64;
 
-/// Names a lane's first event while the caller works on it.
+/// Names a key queue's first event while the caller works on it.
 pub(crate) struct Ticket {
-    pub(super) lane: LaneId,
+    pub(super) queue: QueueId,
     pub(crate) event: Arc<Event>,
-    /// Whether the event was second in its lane. Its check counts only if the first event turns out to be applied.
+    /// Whether the event was second in its key queue. Its check counts only if the first event turns out to be applied.
     pub(super) is_successor: bool,
 }
 

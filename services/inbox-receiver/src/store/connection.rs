@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use inbox::internal::{INCARNATION, Session, Statements, waiting::IS_HELD};
+use inbox::{INCARNATION, Session, Statements, waiting::IS_HELD};
 use secrecy::ExposeSecret;
 use tokio_postgres::{Client, Row};
 
@@ -51,8 +51,8 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn open(settings: &'static Settings) -> Result<Self, Error> {
-        let client = outbox::internal::connect_for_command(settings.database.url.expose_secret()).await?;
-        let is_direct = outbox::is_direct(&client).await?;
+        let client = outbox::connection::connect_for_command(settings.database.url.expose_secret()).await?;
+        let is_direct = outbox::connection::is_direct(&client).await?;
         if is_direct {
             client.batch_execute(DIRECT_SETTINGS).await?;
         }

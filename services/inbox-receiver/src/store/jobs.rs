@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, time::SystemTime};
 
-use messaging::internal::PartitionLog;
+use messaging::group::PartitionLog;
 
 use crate::{
     event::Partition,

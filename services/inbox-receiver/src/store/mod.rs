@@ -8,7 +8,7 @@ mod waiting;
 
 use std::{sync::LazyLock, time::Duration};
 
-use inbox::internal::waiting::{delete, reconcile};
+use inbox::waiting::{delete, reconcile};
 use tokio_postgres::{Row, types::Type};
 use uuid::Uuid;
 
@@ -51,7 +51,7 @@ impl Store {
     /// Registers the consumer each time, because a restore can remove the registration.
     pub(crate) async fn open(settings: &'static Settings) -> Result<Self, Error> {
         let connection = Connection::open(settings).await?;
-        connection.session().query(REGISTER, &[(&settings.topics(), Type::TEXT_ARRAY)]).await?;
+        connection.session().query(REGISTER, &[(&settings.topics, Type::TEXT_ARRAY)]).await?;
         Ok(Self { settings, connection, usage: Usage::default() })
     }
 

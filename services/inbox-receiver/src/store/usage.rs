@@ -5,8 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::{Backlog, Session, backlogs};
-use messaging::internal::TopicPartition;
+use inbox::{
+    Session,
+    status::{Backlog, backlogs},
+};
+use messaging::TopicPartition;
 use tokio_postgres::Error;
 
 use super::{Limited, Save};

@@ -4,11 +4,11 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use events::Place;
 use futures::future::try_join_all;
-use inbox::internal::{
+use inbox::{
     Session,
-    waiting::{self, NewEvent},
+    waiting::{self, NewEvent, RawRecord},
 };
-use messaging::internal::Verbatim;
+use messaging::{Header, Received};
 use tokio_postgres::{Error, Row, types::Type};
 
 use super::{Save, connection::column};
@@ -45,13 +45,19 @@ async fn write(session: Session<'_>, waiting: &Waiting) -> Result<i64, Error> {
 }
 
 async fn insert(session: Session<'_>, event: &Event) -> Result<i64, Error> {
+    let record = &event.record;
     let new = NewEvent {
-        first_place: &event.record.first_place(),
-        origin_offset: event.record.offset,
+        first_place: &record.first_place(),
+        origin_offset: record.offset,
         generation: event.generation,
         key: event.key.as_deref(),
         id: event.id,
-        record: event.record.raw(),
+        record: RawRecord {
+            key: record.nullable_key(),
+            value: record.nullable_value(),
+            header_names: column(&record.headers, Header::raw_name),
+            header_values: column(&record.headers, |header| header.value.as_deref()),
+        },
     };
     let inserted = waiting::insert(session, &new).await?;
 
@@ -150,7 +156,8 @@ fn event_of(row: &Row, id_header: &'static str) -> Result<Event, Error> {
         partition: row.try_get("partition")?,
         offset: row.try_get("origin_offset")?,
     };
-    let record = Verbatim::from_raw(place, waiting::record_of(row)?);
+    let RawRecord { key, value, header_names, header_values } = waiting::record_of(row)?;
+    let record = Received::new(place, key, value, header_names.into_iter().zip(header_values));
     Ok(Event {
         row: Some(WaitingRow { id: row.try_get("id")?, revision: row.try_get("revision")? }),
         first_offset: row.try_get("record_offset")?,
