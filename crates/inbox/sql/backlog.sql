@@ -1,5 +1,5 @@
 -- Returns each partition's backlog for consumer $1, and the longest time for which one of its keys has been stuck.
--- A key's queued events are a backlog while the first of them is due, because nothing but the handler's speed holds them.
+-- A key's queued events are a backlog while the first of them is due, because only the handler's speed holds them.
 with keys as (
     select topic, partition,
            count(*) filter (where failure is null) as queued,

@@ -1,5 +1,5 @@
--- Lets a dead letter of consumer $1 hold the aggregate $3, which is in UTF-8. Its record was first published in topic $2
--- and partition $4 at offset $5, and $6 is its outbox id, if it has one.
+-- Lets a dead letter of consumer $1 hold the aggregate $3, which is in UTF-8. Its record was first published in topic
+-- $2 and partition $4 at offset $5, and $6 is its outbox id, if it has one.
 -- A record that was redriven from offset $7 of a deleted topic keeps its old hold instead. ../src/holds.rs explains the
 -- negative offsets and $8.
 insert into dead_letter_waits (consumer, topic, aggregate_id, partition, record_offset, outbox_id)

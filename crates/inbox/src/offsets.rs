@@ -7,13 +7,13 @@ use uuid::Uuid;
 
 const RECREATED_GAP: &str = "the topic was recreated, so the unread records of the old one are lost";
 
-/// Whether this role may use `inbox_offsets`.
+/// Whether this role may use `inbox_offsets`. Returns false if the table is missing, as it can be during a restore.
 ///
 /// # Errors
 /// Returns an error if the query fails.
 pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
     let sql = "select from unnest('{select, insert, update}'::text[]) privilege
-               having bool_and(has_table_privilege('inbox_offsets', privilege))";
+               having bool_and(has_table_privilege(to_regclass('inbox_offsets'), privilege))";
     Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
 }
 
