@@ -8,6 +8,7 @@
 pub mod internal;
 pub mod settings;
 
+mod await_schema;
 mod bridge;
 mod compat;
 mod connector;
@@ -20,9 +21,10 @@ mod output;
 mod publish;
 mod setup_cdc;
 
+pub use await_schema::await_schema;
 pub use bridge::{BridgeError, BridgeOptions, bridge};
 pub use compat::{doctor, migrate, publish, publish_all};
 pub use error::Error;
-pub use migrate::{MigrateOptions, await_schema, migrate_with};
+pub use migrate::{MigrateOptions, migrate_with};
 pub use publish::Options;
 pub use setup_cdc::setup_cdc;

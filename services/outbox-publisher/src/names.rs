@@ -49,3 +49,22 @@ pub(crate) fn unused(wanted: &str, others: &[NamedOutbox]) -> String {
     let mut candidates = std::iter::once(wanted.to_owned()).chain(numbered);
     candidates.find(|name| others.iter().all(|other| other.name != *name)).unwrap_or_default()
 }
+
+pub(crate) async fn has_outbox(client: &Client) -> Result<bool, outbox::Error> {
+    Ok(client.query_typed_one("select to_regclass('outbox_default') is not null", &[]).await?.try_get(0)?)
+}
+
+/// Returns the name that the outbox of the source `source` gets if it is new. A name that was `given` is changed only
+/// for a tenant, because all tenants of a pattern get the same `--name`.
+pub(crate) async fn new_outbox_name(
+    client: &Client,
+    source: &str,
+    given: Option<&str>,
+) -> Result<String, outbox::Error> {
+    let wanted = given.map_or_else(|| derive(source), str::to_owned);
+    let is_tenant = source.contains('/');
+    if given.is_some() && !is_tenant || has_outbox(client).await? {
+        return Ok(wanted);
+    }
+    Ok(unused(&wanted, &outboxes(client).await?))
+}

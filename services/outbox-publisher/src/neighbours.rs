@@ -5,10 +5,7 @@ use outbox::shared::{Schemas, matching_schemas};
 use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
-use crate::{
-    migrate::schema,
-    settings::{Settings, SourceSettings},
-};
+use crate::settings::{Settings, SourceSettings, schema};
 
 /// The schemas that hold this session's own outbox, also if it is damaged or half adopted.
 const OWN_SCHEMAS: &str = "

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use crate::compat::{AllSettings, load, load_all};
-use crate::{connector, error::Error, migrate::schema};
+use crate::{connector, error::Error};
 
 /// The name of the source that `DATABASE_URL` sets.
 pub(crate) const DEFAULT_SOURCE: &str = "default";
@@ -310,6 +310,10 @@ pub(crate) fn read(
         topic_partitions.insert(topic.trim().to_owned(), count);
     }
     Ok(Config { base, added, topic_partitions, connectors })
+}
+
+pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
+    source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
 }
 
 pub(crate) fn shop_partitions(kafka: &KafkaOptions) -> BTreeMap<String, usize> {

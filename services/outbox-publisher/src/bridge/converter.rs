@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio_postgres::{Client, types::Type};
 
-use super::{BridgeError, refuse};
+use super::error::{BridgeError, refuse};
 use crate::connector::{Converter, router_options::RouterOptions};
 
 /// A table's columns by their unquoted names.

@@ -6,7 +6,7 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use super::BridgeError;
+use super::error::BridgeError;
 use crate::{connector::options::Connector, output::print_line};
 
 /// Prints what the operator must do once the bridge's trigger has been created.

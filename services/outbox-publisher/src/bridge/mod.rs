@@ -2,6 +2,7 @@
 //! outbox table. It appends each new row of that table to Brew's outbox.
 
 mod converter;
+mod error;
 mod handover;
 mod router;
 mod tables;
@@ -17,10 +18,12 @@ use secrecy::ExposeSecret;
 
 use crate::{
     connector::{Refusal, options::Connector, router_options::RouterOptions},
-    migrate::{new_outbox_name, warn_of_hidden_tables},
+    migrate::warn_of_hidden_tables,
+    names::new_outbox_name,
     output::{print_line, print_progress},
     settings::{Settings, SourceSettings},
 };
+pub use error::BridgeError;
 
 /// The arguments of `outbox-publisher bridge`.
 #[derive(Debug, Clone, clap::Args)]
@@ -105,47 +108,6 @@ impl From<Expressions> for Mapping {
         (mapping.pending, mapping.order_by, mapping.done) = (pending, order_by, done);
         mapping
     }
-}
-
-/// The reason why `outbox-publisher bridge` failed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum BridgeError {
-    /// The settings are invalid.
-    #[error(transparent)]
-    Settings(#[from] crate::Error),
-    /// `--source` does not select one of the listed sources.
-    #[error("--source must be one of {0}")]
-    Source(String),
-    /// The connector's file cannot be read, or has options that a bridge cannot reproduce. The message names those
-    /// options.
-    #[error("--debezium: {0}")]
-    Connector(String),
-    /// The table or the mapping is unsuitable, or a statement failed.
-    #[error(transparent)]
-    Bridge(#[from] bridge::Error),
-    /// The connection or an outbox operation failed.
-    #[error(transparent)]
-    Outbox(#[from] outbox::Error),
-    /// A query failed.
-    #[error("a query failed")]
-    Database(#[from] tokio_postgres::Error),
-    /// The mapping fails for every row that was tried.
-    #[error("the mapping parks every sampled row: {0}")]
-    ParksEveryRow(String),
-    /// A dry run has found that the table's new rows, or their content, would not be published.
-    #[error("{0}")]
-    Objection(String),
-}
-
-impl From<Refusal> for BridgeError {
-    fn from(Refusal(reason): Refusal) -> Self {
-        Self::Connector(reason)
-    }
-}
-
-fn refuse(option: &str, rule: impl std::fmt::Display) -> BridgeError {
-    crate::connector::refuse(option, rule).into()
 }
 
 /// Runs `outbox-publisher bridge`.

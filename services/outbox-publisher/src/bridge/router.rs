@@ -9,9 +9,8 @@ use outbox::bridge::Mapping;
 use regex::{Captures, Regex};
 
 use super::{
-    BridgeError,
     converter::{Column, Columns, SqlConverter, literal},
-    refuse,
+    error::{BridgeError, refuse},
 };
 use crate::connector::{
     Converter,

@@ -3,7 +3,7 @@
 use outbox::internal::connector::captured_tables;
 use tokio_postgres::Client;
 
-use super::{BridgeError, refuse};
+use super::error::{BridgeError, refuse};
 use crate::connector::options::Connector;
 
 /// Lists the captured tables by their quoted names. A partition counts as its root table.

@@ -9,7 +9,12 @@ use super::{
     comparison::{self, Verdict},
     handover::{Inspected, SampledTable, inspect_source, require_mappable},
 };
-use crate::{Error, doctor::problems_of, migrate::schema, output::print_line, settings::Config};
+use crate::{
+    Error,
+    doctor::problems_of,
+    output::print_line,
+    settings::{Config, schema},
+};
 
 /// Runs `outbox-publisher --dry-run`.
 ///

@@ -1,12 +1,14 @@
 //! `outbox-publisher doctor`: checks everything that publishing needs, and changes nothing.
 
 mod abandoned;
+mod connection_fix;
 mod connections;
 mod connector;
 mod exactly_once;
 mod flow;
 mod kafka;
 mod names;
+mod outboxes;
 mod postgres;
 mod query;
 mod replication;
@@ -20,12 +22,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use outbox::shared::Schemas;
 
 use crate::{
     output::print_progress,
-    settings::{Config, IGNORED_BROKERS_FIX, Settings, SourceSettings},
+    settings::{Config, IGNORED_BROKERS_FIX},
 };
+use connection_fix::connection_fix;
+use outboxes::{Outbox, list_outboxes};
 use postgres::Checker;
 use report::Report;
 
@@ -33,15 +36,6 @@ use report::Report;
 const CHECKERS: usize = 4;
 /// Progress is printed after this many outboxes. Fewer than this number are checked one after the other.
 const PROGRESS_EVERY: usize = 25;
-
-/// One outbox to check.
-struct Outbox {
-    /// The source's name, followed by `/SCHEMA` for a tenant.
-    name: String,
-    source: SourceSettings,
-    /// The name of the source whose pattern matches this outbox, if it is a tenant.
-    pattern: Option<String>,
-}
 
 /// Runs [`doctor`](crate::doctor()) on settings that the caller has loaded.
 pub async fn check_all(loaded: Result<Config, settings::Error>, topics: &[String], json: bool) -> usize {
@@ -70,7 +64,7 @@ pub async fn check_all(loaded: Result<Config, settings::Error>, topics: &[String
                 for name in all.connectors.keys() {
                     report.subject = format!("sources.{name}");
                     if let Err(error) = connector::check_records(&all, name, &mut report).await {
-                        report.problem(telemetry::chain(&error), postgres::connection_fix(&error));
+                        report.problem(telemetry::chain(&error), connection_fix(&error));
                     }
                 }
             }
@@ -129,27 +123,4 @@ async fn check_outboxes(all: &Config, topics: &mut BTreeSet<String>, report: &mu
             report.ok(format_args!("{healthy} of {} outboxes have no problem", tenants.len()));
         }
     }
-}
-
-async fn list_outboxes(settings: &Settings, report: &mut Report) -> Vec<Outbox> {
-    let mut outboxes = Vec::new();
-    for (name, source) in &settings.sources {
-        report.subject = format!("sources.{name}");
-        let pattern = source.is_pattern().then(|| name.clone());
-        match source.expand(name, Schemas::WithOutbox).await {
-            Ok(found) if found.is_empty() => {
-                report
-                    .warning("no schema that matches the pattern has an outbox", "outbox-publisher migrate");
-            }
-            Ok(found) => {
-                outboxes.extend(found.into_iter().map(|(name, source)| Outbox {
-                    name,
-                    source,
-                    pattern: pattern.clone(),
-                }));
-            }
-            Err(error) => report.problem(telemetry::chain(&error), postgres::connection_fix(&error)),
-        }
-    }
-    outboxes
 }

@@ -3,7 +3,7 @@
 use outbox::Error;
 use relay::Delivery;
 
-use super::{Outbox, connections::Connections, report::Report};
+use super::{connections::Connections, outboxes::Outbox, report::Report};
 use crate::names;
 
 /// A checked outbox.

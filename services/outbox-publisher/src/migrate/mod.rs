@@ -1,26 +1,29 @@
 //! `outbox-publisher migrate` and `await-schema`: create, adopt, repair or wait for the outbox tables of every source.
 
+mod adoption;
+mod args;
+
 use std::time::Duration;
 
 use database::{ConnectionString, Migration};
 use outbox::{
     adopt::Table,
-    internal::{self, Part, RepairedBridge, shell_word},
+    internal::{self, Part, RepairedBridge},
     shared::Schemas,
 };
 use secrecy::ExposeSecret;
-use tokio::time::Instant;
 use tokio_postgres::Client;
 
 use crate::{
     error::Error,
-    names, neighbours,
+    names::{self, has_outbox, new_outbox_name},
+    neighbours,
     output::{print_line, print_progress},
-    settings::{Settings, SourceSettings},
+    settings::{Settings, SourceSettings, schema},
 };
+use adoption::{bridge_selection, suggest, unconfirmed_adoption};
+pub use args::MigrateOptions;
 
-const SCHEMA_POLL: Duration = Duration::from_millis(500);
-const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 /// A frozen `migrate` loses its lock after this time.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 
@@ -35,12 +38,6 @@ const OWNS_INBOX: &str = "
                     where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
            or exists (select from pg_proc where oid = to_regproc('inbox_accept') and pg_has_role(proowner, 'usage'))";
 
-/// The bridge's mapping for a table that could be adopted.
-const SIX_COLUMNS: &str = "--key aggregate_id --topic topic --payload payload --id id \
-    --pending 'published_at is null' --order-by id --done 'published_at = now()'";
-const QUALIFIED_TABLE: &str =
-    "select format('%s.outbox', relnamespace::regnamespace) from pg_class where oid = 'outbox'::regclass";
-
 const ANY_TABLE: &str =
     "`outbox-publisher bridge` can publish from a table of any name and shape; see its --help";
 const SECOND_OUTBOX_FIX: &str = "To create a second outbox, omit --no-second-outbox, or \
@@ -51,64 +48,6 @@ pub(crate) const HIDDEN_TABLE_FIX: &str =
 
 pub(crate) const SEARCH_PATH_FIX: &str =
     "remove it, and use schema= for a new outbox; an installed outbox stays where it is";
-
-/// The arguments of `outbox-publisher migrate`.
-#[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct MigrateOptions {
-    /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
-    ///
-    /// A number is appended to the default name, and to a tenant's name, if another outbox of the database has it.
-    #[arg(long)]
-    pub name: Option<String>,
-    /// Take over an existing table `outbox (id, aggregate_id, topic, payload, created_at, published_at)`.
-    ///
-    /// First stop the program that has published this table until now. Writers can keep running, and are blocked for
-    /// two seconds at most. If the command is interrupted, it can be run again.
-    ///
-    /// Without --writers-lock-first, this leaves the table alone, and prints a `bridge` command for it.
-    #[arg(long)]
-    pub adopt: bool,
-    /// With --adopt, confirm that every writer locks an aggregate, such as its row, before it inserts that aggregate's
-    /// event.
-    ///
-    /// Otherwise events can be published out of order. Hibernate, for example, inserts before it updates.
-    #[arg(long, requires = "adopt")]
-    pub writers_lock_first: bool,
-    /// Also create the inbox tables, which a consumer needs.
-    #[arg(long)]
-    pub inbox: bool,
-    /// With --inbox, create only the inbox. Use this for a service that consumes events but publishes none.
-    #[arg(long, requires = "inbox", conflicts_with_all = ["adopt", "name"])]
-    pub no_outbox: bool,
-    /// Grant this role what the publisher needs. Use this if the publisher has another login than `migrate`.
-    ///
-    /// With upkeep.enabled, the role also becomes the owner of the table outbox, so that it can maintain the
-    /// partitions. The previous owner must then be a member of the role.
-    #[arg(long, value_name = "ROLE", conflicts_with = "no_outbox")]
-    pub publisher_role: Option<String>,
-    /// Grant this role what an application needs to append and accept events.
-    #[arg(long, value_name = "ROLE")]
-    pub app_role: Option<String>,
-    /// Grant this role what inbox-receiver needs.
-    #[arg(long, value_name = "ROLE")]
-    pub receiver_role: Option<String>,
-    /// Grant this role what brewctl and the console need in the inbox.
-    ///
-    /// To operate the outbox too, the role must be a member of the publisher's role.
-    #[arg(long, value_name = "ROLE")]
-    pub operator_role: Option<String>,
-    /// Refuse to create an outbox beside one that no source names.
-    #[arg(long, env = "BREW_NO_SECOND_OUTBOX", conflicts_with = "sql")]
-    pub no_second_outbox: bool,
-    /// Show what would be done, and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Print the migrations as one SQL script that is safe to run more than once. Does not connect to the database,
-    /// but takes the schema from ?schema= in its URL.
-    #[arg(long, conflicts_with_all = ["adopt", "dry_run"])]
-    pub sql: bool,
-}
 
 /// The script that grants one role its privileges.
 struct Grant {
@@ -142,25 +81,6 @@ impl MigrateOptions {
         all.extend(inbox::migrations().into_iter().filter(|_| self.inbox || has_inbox));
         all
     }
-}
-
-async fn has_outbox(client: &Client) -> Result<bool, outbox::Error> {
-    Ok(client.query_typed_one("select to_regclass('outbox_default') is not null", &[]).await?.try_get(0)?)
-}
-
-/// Returns the name that the outbox of the source `source` gets if it is new. A name that was `given` is changed only
-/// for a tenant, because all tenants of a pattern get the same `--name`.
-pub(crate) async fn new_outbox_name(
-    client: &Client,
-    source: &str,
-    given: Option<&str>,
-) -> Result<String, outbox::Error> {
-    let wanted = given.map_or_else(|| names::derive(source), str::to_owned);
-    let is_tenant = source.contains('/');
-    if given.is_some() && !is_tenant || has_outbox(client).await? {
-        return Ok(wanted);
-    }
-    Ok(names::unused(&wanted, &names::outboxes(client).await?))
 }
 
 /// Runs `outbox-publisher migrate`.
@@ -353,94 +273,6 @@ pub(crate) async fn warn_of_hidden_tables(
     let Some(schema) = schema(source) else { return Ok(()) };
     for hidden in outbox::hidden_tables(client, &schema).await? {
         print_line(format_args!("warning: {hidden}; {HIDDEN_TABLE_FIX}"));
-    }
-    Ok(())
-}
-
-/// Returns the options with which `bridge` selects the source `name`, and gives Brew's outbox a schema and its name.
-/// Each option starts with a space.
-async fn bridge_selection(
-    client: &Client,
-    settings: &Settings,
-    name: &str,
-    options: &MigrateOptions,
-) -> Result<String, outbox::Error> {
-    let needs_schema = schema(&settings.sources[name]).is_none() || outbox::has_foreign_table(client).await?;
-    let flags = [
-        ("--source", (settings.sources.len() > 1).then_some(name)),
-        ("--schema", needs_schema.then_some("brew")),
-        ("--name", options.name.as_deref()),
-    ];
-    Ok(flags
-        .into_iter()
-        .filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_word(value?))))
-        .collect())
-}
-
-/// Explains why an adoptable table was left alone. A trigger on Brew's table could lock the aggregate for its writer,
-/// but two writers of two aggregates would then deadlock.
-async fn unconfirmed_adoption(client: &Client, selection: &str) -> Result<String, outbox::Error> {
-    let table: String = client.query_typed_one(QUALIFIED_TABLE, &[]).await?.try_get(0)?;
-    Ok(format!(
-        "the table outbox was not adopted, because that could reorder its events:\n  \
-         an adopted table is published in the order of its inserts, which is wrong if a writer inserts its event \
-         before it locks the aggregate, as Hibernate does\n  \
-         a bridge publishes in commit order; preview it with this command, then stop the old relay and omit \
-         --dry-run:\n    \
-         outbox-publisher bridge --table {} {SIX_COLUMNS}{selection} --dry-run\n  \
-         if every writer locks first, you can adopt the table instead, with --adopt --writers-lock-first",
-        shell_word(&table)
-    ))
-}
-
-/// Returns a message that suggests a `bridge` command, quoted for a POSIX shell.
-fn suggest(guess: &internal::Guess, selection: &str) -> String {
-    let unused = match guess.unused_columns.join(", ") {
-        columns if columns.is_empty() => columns,
-        columns => format!("the guess ignores {columns}; extend --pending if one of them excludes a row\n  "),
-    };
-    format!(
-        "{unused}a bridge can publish from a table of any shape; check these guessed values, and run:\n    \
-         outbox-publisher bridge {}{selection} --dry-run",
-        guess.arguments.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" ")
-    )
-}
-
-pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
-    source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
-}
-
-/// Waits until the outbox of every source has this version's schema. Sources with a schema pattern, such as `tenant_*`,
-/// are skipped. Otherwise one broken tenant would keep the publisher from starting for all tenants.
-///
-/// # Errors
-/// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.
-pub async fn await_schema(settings: Settings) -> Result<(), Error> {
-    settings.validate()?;
-    // Any outbox name works here. `missing_migrations` compares only migration names, and these are the same for every
-    // outbox.
-    let migrations = outbox::migrations("any");
-    for source in settings.sources.values().filter(|source| !source.is_pattern()) {
-        let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
-        loop {
-            let query = async {
-                outbox::missing_migrations(&outbox::internal::connect_for_relay(&session).await?, &migrations)
-                    .await
-            };
-            let why = match query.await {
-                Ok(missing) if missing.is_empty() => break,
-                Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
-                Err(error) => telemetry::chain(&error),
-            };
-            if started.elapsed() > SCHEMA_WAIT {
-                return Err(database::Error::NoSchema { why, waited_s: SCHEMA_WAIT.as_secs() }.into());
-            }
-            if why != logged {
-                tracing::info!(why, "waiting for the database's schema");
-                logged = why;
-            }
-            tokio::time::sleep(SCHEMA_POLL).await;
-        }
     }
     Ok(())
 }
