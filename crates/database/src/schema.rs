@@ -1,8 +1,9 @@
 //! The schema that a connection string names, and the check that a session has reached it.
 
-use postgres_protocol::escape::escape_identifier;
-
-use crate::{ConnectionString, connection_string::AS_WRITTEN};
+use crate::{
+    ConnectionString,
+    connection_string::{self, AS_WRITTEN},
+};
 
 /// The query whose two columns are the arguments of [`WantedSchema::is_reached`].
 pub const SCHEMA_STATE: &str = "select current_schema::text, current_setting('search_path')";
@@ -20,11 +21,7 @@ impl WantedSchema {
     /// Returns `None` if `url` leaves the login's search path unchanged.
     #[must_use]
     pub fn of(url: &ConnectionString) -> Option<Self> {
-        let names = match url.get(AS_WRITTEN) {
-            Some(written) => vec![written, url.get("schema").unwrap_or("public")],
-            None => vec![url.search_path_schema()?],
-        };
-        Some(Self(names.into_iter().map(str::to_owned).collect()))
+        url.schema_names().map(Self)
     }
 
     /// Returns the schema in which to install. `current` is the session's `current_schema`.
@@ -39,15 +36,11 @@ impl WantedSchema {
         url.get(AS_WRITTEN)
     }
 
-    pub(crate) fn search_path(&self) -> String {
-        self.0.iter().map(|name| escape_identifier(name)).collect::<Vec<_>>().join(",")
-    }
-
     /// Whether a session with this `current_schema` and `search_path` uses the schema, which need not exist yet. A
     /// pattern needs no schema of its own.
     #[must_use]
     pub fn is_reached(&self, current: Option<&str>, search_path: &str) -> bool {
-        search_path.starts_with(&self.search_path())
+        search_path.starts_with(&connection_string::search_path(&self.0))
             || self
                 .0
                 .iter()

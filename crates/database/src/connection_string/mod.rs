@@ -11,6 +11,7 @@ mod tls;
 use std::{collections::BTreeMap, str::FromStr};
 
 use credentials::{Credential, Source};
+use postgres_protocol::escape::escape_identifier;
 use sea_orm::sqlx::{ConnectOptions, postgres::PgConnectOptions};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -18,8 +19,6 @@ use tokio_postgres::config::TargetSessionAttrs;
 
 use ConnectionStringError::Malformed;
 pub use error::ConnectionStringError;
-
-use crate::schema::WantedSchema;
 
 const MAX_BYTES: usize = 64 * 1024;
 
@@ -215,6 +214,15 @@ impl ConnectionString {
         Ok(text)
     }
 
+    /// Returns the schemas that the string can mean, or `None` if it leaves the login's search path unchanged.
+    pub(crate) fn schema_names(&self) -> Option<Vec<String>> {
+        let names = match self.get(AS_WRITTEN) {
+            Some(written) => vec![written, self.get("schema").unwrap_or("public")],
+            None => vec![self.search_path_schema()?],
+        };
+        Some(names.into_iter().map(str::to_owned).collect())
+    }
+
     pub(crate) fn needs_primary(&self) -> bool {
         matches!(self.get("target_session_attrs"), None | Some("read-write"))
     }
@@ -320,12 +328,16 @@ impl ConnectionString {
     /// that schema followed by `further_schemas`. Poolers reject start-up options. Nothing is appended for
     /// `schema=public`, so that this value works through a pooler.
     fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
-        let path = WantedSchema::of(self).map(|schema| schema.search_path() + further_schemas);
+        let path = self.schema_names().map(|names| search_path(&names) + further_schemas);
         let options = self.get("options").map(str::to_owned).into_iter();
         options
             .chain(path.map(|path| startup_option("search_path", &path)))
             .reduce(|all, next| format!("{all} {next}"))
     }
+}
+
+pub(crate) fn search_path(schemas: &[String]) -> String {
+    Vec::from_iter(schemas.iter().map(|name| escape_identifier(name))).join(",")
 }
 
 /// Quotes a value for the `keyword=value` syntax.
