@@ -1,12 +1,12 @@
 //! Deduplicates an event in the caller's transaction. It calls the SQL function `inbox_accept`, as consumers in other
 //! languages do.
 
-use crate::Transaction;
+use crate::{Parameter, Transaction};
 
-const ACCEPT: &str = "select inbox_accept($2, $3)::integer::bigint";
+const ACCEPT: &str = "select inbox_accept($1, $2)::integer::bigint";
 /// Takes the id in hexadecimal, which every database encoding can hold, and hashes it as `inbox_event_uuid` does.
 const ACCEPT_HEX: &str = "
-    select inbox_accept($2, left(encode(sha256(decode($3, 'hex')), 'hex'), 32)::uuid::text)::integer::bigint";
+    select inbox_accept($1, left(encode(sha256(decode($2, 'hex')), 'hex'), 32)::uuid::text)::integer::bigint";
 
 /// Records `event_id` in the inbox of `consumer`, as part of `tx`. Returns whether the event is new. If it is new,
 /// apply it in the same transaction. Otherwise, skip it. Commit the Kafka offset after `tx` has committed.
@@ -35,6 +35,5 @@ pub async fn accept<T: Transaction>(tx: T, consumer: &str, event_id: &str) -> Re
         }
     };
 
-    let texts = [Some(consumer.to_owned()), Some(id), None, None, None];
-    Ok(tx.query_id(sql.to_owned(), None, texts).await? == 1)
+    Ok(tx.query_id(sql.to_owned(), vec![Parameter::text(consumer), Parameter::text(id)]).await? == 1)
 }

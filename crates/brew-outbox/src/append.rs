@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use crate::Error;
+use crate::{Error, Parameter, Transaction};
 
 /// An event to append.
 #[derive(Debug, Clone)]
@@ -140,13 +140,20 @@ impl Event {
 /// Returns the database driver's error. If a field of the event is invalid, the message names the field. After an
 /// error, the transaction can only be rolled back.
 pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error> {
-    let sql = format!("select {}", event.call(&APPEND, ""));
-    event.run(tx, sql, json!({})).await
+    let mut parameters = Vec::new();
+    let call = event.into_call(&APPEND, "", &mut parameters);
+    tx.query_id(format!("select {call}"), parameters).await
 }
 
 impl Event {
-    /// `leading` is the SQL of the arguments between the cause and the event.
-    pub(crate) fn call(&self, functions: &Functions, leading: &str) -> String {
+    /// Returns the SQL of the function call that writes the event, and appends its values to `parameters`. `leading` is
+    /// the SQL of the arguments between the cause and the event.
+    pub(crate) fn into_call(
+        self,
+        functions: &Functions,
+        leading: &str,
+        parameters: &mut Vec<Parameter>,
+    ) -> String {
         let function = match self {
             Self { cause: Some(_), .. } => functions.follow_up,
             Self { content_type: Some(_), .. } => functions.bytes,
@@ -154,104 +161,29 @@ impl Event {
         };
         let function = qualified(self.schema.as_deref(), function);
 
-        let cause =
-            if self.cause.is_some() { "$5::jsonb ->> 'consumer', $5::jsonb ->> 'cause', " } else { "" };
-        let payload = if self.content_type.is_some() { "$1, $6" } else { "convert_from($1, 'UTF8')::jsonb" };
-        format!("{function}({cause}{leading}$2, $3, {payload}, $4, $5::jsonb -> 'headers')")
-    }
-
-    /// Runs a query that contains a [`Self::call`]. The released trait has only five text parameters, so the headers,
-    /// the cause and the fields of the object `values` share `$5`.
-    pub(crate) async fn run<T: Transaction>(
-        self,
-        tx: T,
-        sql: String,
-        mut values: Value,
-    ) -> Result<i64, T::Error> {
-        values["headers"] = self.headers.into();
-        if let Some(cause) = self.cause {
-            values["consumer"] = cause.consumer.into();
-            values["cause"] = cause.event_id.into();
-        }
-
-        let texts = [
-            Some(self.aggregate_id),
-            Some(self.topic),
-            self.event_type,
-            Some(values.to_string()),
-            self.content_type,
-        ];
-        tx.query_id(sql, self.payload, texts).await
+        let mut bind = |parameter| {
+            parameters.push(parameter);
+            format!("${}", parameters.len())
+        };
+        let cause = self.cause.map_or_default(|Cause { consumer, event_id }| {
+            format!("{}, {}, ", bind(Parameter::text(consumer)), bind(Parameter::text(event_id)))
+        });
+        let aggregate_id = bind(Parameter::text(self.aggregate_id));
+        let topic = bind(Parameter::text(self.topic));
+        let bytes = bind(Parameter::Bytes(self.payload));
+        let payload = match self.content_type {
+            Some(content_type) => format!("{bytes}, {}", bind(Parameter::text(content_type))),
+            None => format!("convert_from({bytes}, 'UTF8')::jsonb"),
+        };
+        let event_type = bind(Parameter::Text(self.event_type));
+        let headers = bind(Parameter::text(Value::from(self.headers).to_string()));
+        format!(
+            "{function}({cause}{leading}{aggregate_id}, {topic}, {payload}, {event_type}, {headers}::jsonb)"
+        )
     }
 }
 
+/// Quotes the schema by hand, so that a writer needs no dependency besides its own driver.
 pub(crate) fn qualified(schema: Option<&str>, function: &str) -> String {
     schema.map(|schema| format!("\"{}\".", schema.replace('"', "\"\""))).unwrap_or_default() + function
-}
-
-/// An open transaction: `&sea_orm::DatabaseTransaction`, `&mut sqlx::PgTransaction` or `&tokio_postgres::Transaction`.
-/// Pools and connections deliberately do not implement this trait. An event that is appended through them would not
-/// commit atomically with the business change.
-pub trait Transaction {
-    /// The driver's error.
-    type Error;
-
-    /// Runs a query that takes one `bytea` and five `text` parameters, and returns the query's single `bigint` result.
-    #[doc(hidden)]
-    fn query_id(
-        self,
-        sql: String,
-        bytes: Option<Vec<u8>>,
-        texts: [Option<String>; 5],
-    ) -> impl Future<Output = Result<i64, Self::Error>> + Send;
-}
-
-#[cfg(feature = "sea-orm")]
-impl Transaction for &sea_orm::DatabaseTransaction {
-    type Error = sea_orm::DbErr;
-
-    async fn query_id(
-        self,
-        sql: String,
-        bytes: Option<Vec<u8>>,
-        texts: [Option<String>; 5],
-    ) -> Result<i64, Self::Error> {
-        use sea_orm::{ConnectionTrait, DbBackend, Statement};
-        let values = [bytes.into()].into_iter().chain(texts.map(Into::into));
-        let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
-        self.query_one_raw(statement).await?.ok_or(sea_orm::DbErr::RecordNotInserted)?.try_get_by_index(0)
-    }
-}
-
-#[cfg(feature = "sqlx")]
-impl Transaction for &mut sqlx::PgTransaction<'_> {
-    type Error = sqlx::Error;
-
-    async fn query_id(
-        self,
-        sql: String,
-        bytes: Option<Vec<u8>>,
-        texts: [Option<String>; 5],
-    ) -> Result<i64, Self::Error> {
-        let query = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(bytes);
-        let query = texts.into_iter().fold(query, |query, text| query.bind(text));
-        query.fetch_one(&mut **self).await
-    }
-}
-
-#[cfg(feature = "tokio-postgres")]
-impl Transaction for &tokio_postgres::Transaction<'_> {
-    type Error = tokio_postgres::Error;
-
-    async fn query_id(
-        self,
-        sql: String,
-        bytes: Option<Vec<u8>>,
-        texts: [Option<String>; 5],
-    ) -> Result<i64, Self::Error> {
-        use tokio_postgres::types::{ToSql, Type};
-        let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = vec![(&bytes, Type::BYTEA)];
-        parameters.extend(texts.iter().map(|text| (text as _, Type::TEXT)));
-        self.query_typed_one(&sql, &parameters).await?.try_get(0)
-    }
 }

@@ -22,30 +22,34 @@ mod publish;
 #[cfg(feature = "setup")]
 mod setup;
 mod timers;
+mod transaction;
 
 pub use accept::accept;
-pub use append::{Event, Transaction, append};
+pub use append::{Event, append};
 #[cfg(feature = "consumer")]
 pub use consumer::{Consumer, Failure, Message};
 #[cfg(feature = "batch")]
 pub use outbox::{NewEvent, append_already_locked};
+#[cfg(feature = "relay")]
+pub use publish::Relay;
 #[cfg(feature = "sea-orm")]
 pub use sea_orm;
 pub use timers::{Due, cancel, cancel_in_schema, schedule};
+pub use transaction::{Parameter, Transaction};
 #[cfg(feature = "setup")]
 pub use {
     messaging::KafkaOptions,
     setup::{create_topic, migrate},
     tokio_util::sync::CancellationToken,
 };
-#[cfg(feature = "relay")]
-pub use {publish::Relay, relay};
 
-/// Items that only Brew's own crates use. They can change in any release.
-#[cfg(feature = "setup")]
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::setup::spec_if_missing;
+/// The types of a [`Relay`]'s settings, and of its errors.
+#[cfg(feature = "relay")]
+pub mod relay {
+    pub use ::relay::{
+        Delivery, Error, Mode, Options, RecordFormat, Setup, Source, UpkeepOptions, WantedMode,
+    };
+    pub use outbox::Wake;
 }
 
 /// Any error of this crate.
@@ -75,6 +79,10 @@ pub enum Error {
     #[cfg(feature = "consumer")]
     #[error(transparent)]
     Inbox(#[from] inbox::Error),
+    /// The inbox needs `migrate`, or the role lacks a grant. The text names the fix.
+    #[cfg(feature = "consumer")]
+    #[error("{0}")]
+    UnusableInbox(&'static str),
     /// [`Event::follow_up`] was called on a binary event or a tombstone.
     #[error("the payload of a follow-up must be JSON")]
     FollowUpIsNotJson,

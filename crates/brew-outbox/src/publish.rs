@@ -1,6 +1,6 @@
 //! Runs the relay inside the application's own process.
 
-use relay::{Mode, RecordFormat, Setup, Source, Target, UpkeepOptions};
+use relay::{Mode, RecordFormat, Setup, Source, UpkeepOptions};
 
 use crate::{CancellationToken, Error, KafkaOptions};
 
@@ -10,9 +10,10 @@ pub struct Relay {
     /// The settings for the outbox, the brokers and the batch sizes. Call `setup.wake.wake()` after a commit to have
     /// the new events published without waiting for the next poll.
     pub setup: Setup,
-    /// The settings for partition maintenance.
+    /// The settings for partition maintenance. They replace `setup.upkeep`.
     pub upkeep: UpkeepOptions,
-    /// The Kafka record headers to write. `RecordFormat::CloudEvents` adds the CloudEvents headers to Brew's own.
+    /// The Kafka record headers to write. `RecordFormat::CloudEvents` adds the CloudEvents headers to Brew's own. It
+    /// replaces `setup.options.format`.
     pub format: RecordFormat,
 }
 
@@ -20,15 +21,8 @@ impl Relay {
     /// Creates a relay for the outbox at `url`, with the same default settings as `outbox-publisher`.
     #[must_use]
     pub fn new(url: &str, kafka: &KafkaOptions) -> Self {
-        let setup = Setup {
-            source: Source { listen: true, workers: 2, ..Source::new("default", url) },
-            target: Target { kafka: kafka.clone(), declared: [].into() },
-            options: relay::Options::default(),
-            mode: Mode::Forever,
-            health: runtime::Health::default(),
-            observer: None,
-            wake: relay::Wake::default(),
-        };
+        let source = Source { listen: true, workers: 2, ..Source::new("default", url) };
+        let setup = Setup::new(source, kafka.clone());
         Self { setup, upkeep: UpkeepOptions::default(), format: RecordFormat::Brew }
     }
 
@@ -39,17 +33,7 @@ impl Relay {
     /// Returns an error if the database URL or the options are invalid, or if the relay has to stop while a key of a
     /// compacted topic may still end on an old event.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        self.setup.source.url.parse::<database::ConnectionString>()?;
-        self.upkeep.validate()?;
-        let upkeep = relay::upkeep(
-            self.setup.source.clone(),
-            self.setup.options.clone(),
-            self.upkeep,
-            shutdown.clone(),
-        );
-        tokio::try_join!(relay::run_with_format(self.setup, self.format, shutdown), async {
-            Ok(upkeep.await)
-        })?;
+        relay::run(vec![self.into_setup()?], shutdown).await?;
         Ok(())
     }
 
@@ -59,13 +43,16 @@ impl Relay {
     /// Returns an error if the database URL or the options are invalid, or if the relay has to stop while a key of a
     /// compacted topic may still end on an old event.
     pub async fn drain(self) -> Result<usize, Error> {
-        self.setup.source.url.parse::<database::ConnectionString>()?;
-        Ok(relay::run_with_format(
-            Setup { mode: Mode::UntilDrained, ..self.setup },
-            self.format,
-            CancellationToken::new(),
-        )
-        .await?
-        .published)
+        let mut setup = self.into_setup()?;
+        setup.mode = Mode::UntilDrained;
+        Ok(relay::run(vec![setup], CancellationToken::new()).await?.published)
+    }
+
+    fn into_setup(self) -> Result<Setup, Error> {
+        let Self { mut setup, upkeep, format } = self;
+        setup.source.url.parse::<database::ConnectionString>()?;
+        setup.upkeep = upkeep;
+        setup.options.format = format;
+        Ok(setup)
     }
 }

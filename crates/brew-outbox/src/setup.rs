@@ -10,7 +10,6 @@ use messaging::{
 use crate::Error;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 
 /// Creates or upgrades the outbox and inbox tables. It is safe to call this at every start, from several replicas at
 /// once.
@@ -24,9 +23,9 @@ const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
     url.parse::<database::ConnectionString>()?;
     let migrations = [outbox::migrations(name), inbox::migrations()].concat();
-    let client = outbox::internal::connect_for_command(url).await?;
-    let schema = outbox::internal::own_schema(&client, url).await?;
-    Ok(outbox::install(&client, &migrations, schema.as_deref()).await?)
+    let client = outbox::connection::connect_for_command(url).await?;
+    let schema = outbox::connection::own_schema(&client, url).await?;
+    Ok(outbox::install::install(&client, &migrations, schema.as_deref()).await?)
 }
 
 /// Creates a topic unless it exists. The topic gets `kafka.partitions` partitions and a week's retention. Its
@@ -43,26 +42,8 @@ pub(crate) async fn create_if_missing(
     name: &str,
     adjust: fn(TopicSpec) -> TopicSpec,
 ) -> Result<(), Error> {
-    if let Some(spec) = spec_if_missing(kafka, name).await? {
+    if let Some(spec) = admin::spec_if_missing(kafka, name).await? {
         admin::create(kafka, &[adjust(spec)], TIMEOUT).await?;
     }
     Ok(())
-}
-
-/// Returns the settings with which a topic would be created, or `None` if it exists.
-pub async fn spec_if_missing(kafka: &KafkaOptions, name: &str) -> Result<Option<TopicSpec>, Error> {
-    if admin::topics(kafka, TIMEOUT).await?.contains_key(name) {
-        return Ok(None);
-    }
-
-    let replication = admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32;
-    Ok(Some(TopicSpec {
-        name: name.to_owned(),
-        partitions: kafka.partitions,
-        replication,
-        min_in_sync: (replication - 1).max(1),
-        retention_ms: RETENTION_MS,
-        extra_bytes: 0,
-        compacted: false,
-    }))
 }

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde_json::json;
-
 use crate::{
-    Event, Transaction,
+    Event, Parameter, Transaction,
     append::{Functions, qualified},
 };
 
@@ -48,12 +46,11 @@ pub async fn schedule<T: Transaction>(tx: T, key: &str, due: Due, event: Event) 
         Due::After(delay) => ("now()", delay),
         Due::At(time) => ("to_timestamp(0)", time.duration_since(UNIX_EPOCH).unwrap_or_default()),
     };
-    let values = json!({"key": key, "seconds": offset.as_secs_f64()});
+    let leading = format!("$1, {base} + $2::float8 * interval '1 second', ");
 
-    let leading =
-        format!("$5::jsonb ->> 'key', {base} + ($5::jsonb ->> 'seconds')::float8 * interval '1 second', ");
-    let sql = format!("select count(*) from {}", event.call(&SCHEDULE, &leading));
-    event.run(tx, sql, values).await.map(drop)
+    let mut parameters = vec![Parameter::text(key), Parameter::text(offset.as_secs_f64().to_string())];
+    let call = event.into_call(&SCHEDULE, &leading, &mut parameters);
+    tx.query_id(format!("select count(*) from {call}"), parameters).await.map(drop)
 }
 
 /// Cancels the waiting event with `key`. If this returns true and `tx` commits, the event is never published.
@@ -77,6 +74,6 @@ pub async fn cancel_in_schema<T: Transaction>(tx: T, schema: &str, key: &str) ->
 }
 
 async fn run_cancel<T: Transaction>(tx: T, schema: Option<&str>, key: &str) -> Result<bool, T::Error> {
-    let sql = format!("select {}($2)::integer::bigint", qualified(schema, "outbox_cancel"));
-    Ok(tx.query_id(sql, None, [Some(key.to_owned()), None, None, None, None]).await? == 1)
+    let sql = format!("select {}($1)::integer::bigint", qualified(schema, "outbox_cancel"));
+    Ok(tx.query_id(sql, vec![Parameter::text(key)]).await? == 1)
 }

@@ -60,7 +60,7 @@ impl TopicSpec {
     }
 }
 
-/// Fails if [`admin::create`](crate::admin::create) would fail for this topic, and gives the broker's reason. Creates nothing.
+/// Fails if [`create`](crate::admin::create) would fail for this topic. Creates nothing.
 pub async fn validate_creation(
     options: &KafkaOptions,
     spec: &TopicSpec,

@@ -5,17 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::OldHolds;
+use events::Envelope;
+use inbox::Accepted;
 use messaging::{
-    ApplyError, HeldBack, Processing, Progress, Step,
-    internal::{BatchError, Culprit},
+    Received,
+    consumer::{ApplyError, ConsumeMode, Consumption, Culprit, ErrorKind, HeldBack, Progress, Step},
+    processing::Processing,
 };
-use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 
 use super::{
-    Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received,
+    Consumer,
     catch_up::CatchUp,
-    failure::Cause,
+    failure::Failure,
     handler::{BatchHandler, Decoded, Outcome},
     isolation::{Isolation, LockTimeout},
     transaction::{Attempt, Transacted},
@@ -26,63 +27,20 @@ use crate::CancellationToken;
 const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 
 impl Consumer {
-    /// Consumes records and passes their events to `handler`. Unlike [`Self::run`], it does not create the dead-letter
-    /// topics, prune the inbox or detect a restore of the database.
-    ///
-    /// # Errors
-    /// Returns an error if the Kafka settings are invalid, or if the Kafka client has a fatal error.
-    pub async fn consume<H: BatchHandler>(
+    pub(super) async fn run_loop<H: BatchHandler>(
         &self,
         handler: &H,
         mode: ConsumeMode,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
-        self.run_loop(handler, mode, false, shutdown).await
-    }
-
-    /// Stores offsets and gaps as [`Self::run`] does, for a caller that recovers from a restore in its own way. If the
-    /// consumer isolates failures, invalid data waits too, because a dead letter would let an order time out.
-    /// The inbox gets one row per event, which has the outbox id.
-    #[doc(hidden)]
-    pub async fn consume_without_rewinds<H: BatchHandler>(
-        self,
-        handler: &H,
-        mode: ConsumeMode,
-        shutdown: CancellationToken,
-    ) -> Result<Consumption, messaging::Error> {
-        Self { rewinds: false, invalid_data_waits: true, identity: inbox::Identity::OutboxRow, ..self }
-            .consume_tracked(handler, mode, shutdown)
-            .await
-    }
-
-    /// Consumes as [`Self::consume`] does. If the table `inbox_offsets` exists, this also stores the Kafka offsets
-    /// there.
-    pub(super) async fn consume_tracked<H: BatchHandler>(
-        &self,
-        handler: &H,
-        mode: ConsumeMode,
-        shutdown: CancellationToken,
-    ) -> Result<Consumption, messaging::Error> {
-        let Some(is_tracked) = shutdown.run_until_cancelled(self.can_track()).await else {
-            return Ok(Consumption::default());
-        };
-        self.run_loop(handler, mode, is_tracked?, shutdown).await
-    }
-
-    async fn run_loop<H: BatchHandler>(
-        &self,
-        handler: &H,
-        mode: ConsumeMode,
-        is_tracked: bool,
-        shutdown: CancellationToken,
-    ) -> Result<Consumption, messaging::Error> {
-        let consumer =
-            messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?.tracked(is_tracked);
+        let mut consumer = messaging::consumer::Consumer::new(&self.kafka, &self.options, self.name, mode)?;
+        if let Some(isolation) = &self.isolation {
+            consumer.evidence = Arc::clone(&isolation.evidence);
+        }
         let decode = |record: &Received| self.decode(handler, record);
         let process = |records, steps| self.process(handler, records, steps, mode);
         let block_aggregate = |record| self.block_aggregate(record);
-        let evidence = self.isolation.as_ref().map(|one| Arc::clone(&one.evidence)).unwrap_or_default();
-        let consume = consumer.run_with_waiting(decode, process, block_aggregate, &evidence, shutdown);
+        let consume = consumer.run(decode, process, block_aggregate, shutdown);
 
         let Some(isolation) = &self.isolation else { return consume.await };
         tokio::select! {
@@ -118,10 +76,10 @@ impl Consumer {
         records: Vec<Arc<Option<Decoded<H::Event>>>>,
         steps: Vec<Step>,
         mode: ConsumeMode,
-    ) -> Result<Progress, BatchError> {
+    ) -> Result<Progress, ApplyError> {
         if records.is_empty() {
             let taken = database::with_timeout(self.take_steps_alone(&steps)).await;
-            return taken.map_err(|error| Failure::from(error).error.into());
+            return taken.map_err(|error| Failure::from(error).error);
         }
 
         let mut progress = self.apply_or_isolate(handler, &records, &steps, mode).await?;
@@ -133,57 +91,48 @@ impl Consumer {
         Ok(progress)
     }
 
-    /// The caller splits the batch after an [`ApplyError::Data`], and dead-letters a single record.
-    pub(super) async fn apply_or_isolate<H: BatchHandler>(
+    /// The caller splits the batch after an [`ErrorKind::Data`], and dead-letters a single record.
+    async fn apply_or_isolate<H: BatchHandler>(
         &self,
         handler: &H,
         records: &[Arc<Option<Decoded<H::Event>>>],
         steps: &[Step],
         mode: ConsumeMode,
-    ) -> Result<Progress, BatchError> {
+    ) -> Result<Progress, ApplyError> {
         let is_running = mode == ConsumeMode::Forever;
         let mut quick_delays = QUICK_DELAYS.into_iter();
         loop {
             let lock_timeout = self.isolation.as_deref().filter(|_| is_running).map(Isolation::lock_timeout);
-            let failure = match self.apply(handler, records, steps, lock_timeout).await {
+            let Failure { error, culprit } = match self.apply(handler, records, steps, lock_timeout).await {
                 Ok(progress) => return Ok(progress),
                 Err(failure) => failure,
             };
 
-            let culprit = match failure.cause {
-                Cause::EventError => Some(Culprit::Event),
-                Cause::InvalidData if is_running && self.invalid_data_waits => Some(Culprit::Event),
-                Cause::Reported(culprit) if is_running => Some(culprit),
-                Cause::InvalidData | Cause::Reported(_) | Cause::Other => None,
-            };
-            let (Some(isolation), Some(culprit)) = (&self.isolation, culprit) else {
-                return Err(failure.error.into());
-            };
+            let culprit = culprit.filter(|culprit| match error.kind {
+                ErrorKind::Data => is_running && self.invalid_data_waits,
+                // A draining consumer cannot set an event aside, so it isolates only those that may be bad.
+                _ => is_running || *culprit == Culprit::Event,
+            });
+            let (Some(isolation), Some(culprit)) = (&self.isolation, culprit) else { return Err(error) };
             if culprit == Culprit::Lock && lock_timeout == Some(LockTimeout::Normal) {
                 isolation.evidence.record_lock_timeout(Instant::now());
             }
-            let reason = failure.error.reason();
 
             let [record] = records else {
-                log_event_error(records, reason);
-                return Err(ApplyError::Data(reason.clone()).into());
+                log_event_error(&error, records.len());
+                return Err(ApplyError { kind: ErrorKind::Data, ..error });
             };
-            let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else {
-                return Err(failure.error.into());
-            };
+            let Some(Decoded { envelope, first_place, .. }) = record.as_ref() else { return Err(error) };
             if is_running {
-                return Err(BatchError::Event {
-                    event_type: envelope.event_type.clone(),
-                    culprit,
-                    reason: reason.clone(),
-                });
+                let kind = ErrorKind::Event { event_type: envelope.event_type.clone(), culprit };
+                return Err(ApplyError { kind, ..error });
             }
 
-            log_event_error(records, reason);
+            log_event_error(&error, records.len());
             let streaks = &isolation.streaks;
             match quick_delays.next().filter(|_| !streaks.failures().has_bad_key(envelope, first_place)) {
                 Some(delay) => tokio::time::sleep(delay).await,
-                None => return Err(streaks.judge(envelope, first_place, reason).into()),
+                None => return Err(streaks.judge(envelope, first_place, error)),
             }
         }
     }
@@ -207,12 +156,11 @@ impl Consumer {
         let mut output = None;
         let mut working_types = None;
         let mut behind = None;
-        let mut cause = Cause::Other;
+        let mut culprit = None;
         let attempts = async {
             let first = Attempt { lock_timeout, after_conflict: false };
-            let is_lock_timeout = |cause| lock_timeout.is_some() && cause == Cause::Reported(Culprit::Lock);
             let transacted = match self.transact(handler, &wanted, &envelopes, steps, first).await {
-                Err(Failure { error: ApplyError::Conflict(_), cause }) if !is_lock_timeout(cause) => {
+                Err(failure) if is_worth_repeating(&failure, lock_timeout) => {
                     let second = Attempt { after_conflict: true, ..first };
                     self.transact(handler, &wanted, &envelopes, steps, second).await
                 }
@@ -229,7 +177,7 @@ impl Consumer {
                     Err(Failure::unavailable("the database is behind the consumer"))
                 }
                 Err(failure) => {
-                    cause = failure.cause;
+                    culprit = failure.culprit;
                     Err(failure)
                 }
             }
@@ -238,7 +186,7 @@ impl Consumer {
         if let Some(offsets) = behind {
             return Ok(Progress::Behind(offsets));
         }
-        let accepted = accepted.map_err(|error| Failure { error, cause })?;
+        let accepted = accepted.map_err(|error| Failure { error, culprit })?;
 
         if let Some(isolation) = &self.isolation {
             let new = wanted.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
@@ -261,20 +209,12 @@ impl Consumer {
 
     /// Records a dead letter in the inbox, so that it blocks the later events of its aggregate.
     async fn block_aggregate(&self, record: Received) -> Result<(), ApplyError> {
-        if let Some((from, aggregate)) = record.redriven_from().zip(record.aggregate()) {
-            let old_holds = OldHolds::read(&self.db, self.name).await;
-            let old_holds = old_holds.map_err(|error| Failure::from(error).error)?;
-            // The record still has its hold from before the topic was recreated.
-            if old_holds.find(&from, aggregate, record.outbox_id().unwrap_or_default()).is_some() {
-                return Ok(());
-            }
-        }
-
-        let noted = inbox::record_dead_letter(
+        let noted = inbox::holds::record_dead_letter(
             &self.db,
             self.name,
             record.aggregate(),
             &record.first_place(),
+            record.redriven_from().as_ref(),
             record.outbox_id(),
         )
         .await;
@@ -282,17 +222,15 @@ impl Consumer {
     }
 }
 
-/// The consumer loop does not log a split, so an error that then passes would go unnoticed.
-fn log_event_error<E>(records: &[Arc<Option<Decoded<E>>>], error: &Reason) {
-    let mut events = records.iter().flat_map(Arc::as_ref);
-    let trace_id = events.find_map(|one| one.envelope.trace.get(header::TRACEPARENT)?.split('-').nth(1));
+/// A conflict is repeated at once, unless the handler has already waited for the consumer's own `lock_timeout`.
+fn is_worth_repeating(failure: &Failure, lock_timeout: Option<LockTimeout>) -> bool {
+    let is_lock_timeout = lock_timeout.is_some() && failure.culprit == Some(Culprit::Lock);
+    failure.error.kind == ErrorKind::Conflict && !is_lock_timeout
+}
 
-    tracing::warn!(
-        %error,
-        trace_id,
-        records = records.len(),
-        "failed to apply the batch; isolating the event"
-    );
+/// The consumer loop does not log a split, so an error that then passes would go unnoticed.
+fn log_event_error(ApplyError { reason, trace_id, .. }: &ApplyError, records: usize) {
+    tracing::warn!(error = %reason, trace_id, records, "failed to apply the batch; isolating the event");
 }
 
 /// Adds the outbox id and the source if Brew has published the record under this event id. The inbox may know the event

@@ -11,12 +11,20 @@ use std::{
     time::Duration,
 };
 
-use events::EventId;
-use inbox::internal::held_offsets;
-use messaging::{HeldBack, Offsets, Progress, RangeReader, Received, Step, internal::check_after};
+use events::{EventId, Place};
+use inbox::holds::held_offsets;
+use messaging::{
+    Offsets, Received,
+    consumer::{HeldBack, Progress, Step},
+    reader::RangeReader,
+};
 use tokio::time::{Instant, timeout_at};
 
-use super::{BatchHandler, Consumer, Failure, Place, handler::Decoded};
+use super::{
+    Consumer,
+    failure::Failure,
+    handler::{BatchHandler, Decoded},
+};
 
 /// No transaction starts after this time, because the member's other records wait meanwhile.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -38,7 +46,7 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
         Self {
             consumer,
             handler,
-            checks: steps.iter().map(check_after).collect(),
+            checks: steps.iter().map(Step::check_after).collect(),
             deadline: Instant::now() + TIME_LIMIT,
             freed: BTreeSet::new(),
         }

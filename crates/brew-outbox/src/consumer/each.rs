@@ -2,10 +2,15 @@
 
 use std::marker::PhantomData;
 
+use events::Envelope;
+use messaging::Received;
 use sea_orm::DatabaseTransaction;
 use serde::de::DeserializeOwned;
 
-use super::{Batch, BatchHandler, Envelope, Failure, Received};
+use super::{
+    failure::Failure,
+    handler::{Batch, BatchHandler},
+};
 
 /// A consumed event.
 #[derive(Debug)]

@@ -67,7 +67,6 @@ pub struct Batch<'a, E> {
 
 impl<E> Batch<'_, E> {
     /// Names the event types whose usual work this batch has done. By default, every success shows that its type works.
-    #[doc(hidden)]
     pub fn set_working_types(&self, event_types: Vec<&'static str>) {
         self.working_types.get_or_init(|| event_types);
     }

@@ -7,12 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use events::header;
-use messaging::{
-    ApplyError, Progress, Step,
-    internal::{BatchError, Culprit, Evidence, report_stuck_keys},
-};
-use telemetry::Reason;
+use messaging::{consumer::Evidence, processing::report_stuck_keys};
 
 use super::{handler::Decoded, streaks::Streaks};
 

@@ -16,7 +16,6 @@ use std::{
     sync::Arc,
 };
 
-use inbox::Identity;
 use sea_orm::DatabaseConnection;
 
 use crate::{CancellationToken, Error, KafkaOptions};
@@ -24,8 +23,11 @@ pub use each::{Each, Message, each};
 pub use events::{Envelope, Place};
 pub use failure::Failure;
 pub use handler::{Batch, BatchHandler, Outcome};
-pub use inbox::Accepted;
-pub use messaging::{ConsumeMode, ConsumerOptions, Consumption, Received};
+pub use inbox::{Accepted, Identity};
+pub use messaging::{
+    Received,
+    consumer::{ConsumeMode, ConsumerOptions, Consumption},
+};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const PRUNE_EVERY_MS: NonZeroU64 = NonZeroU64::new(60_000).unwrap();
@@ -37,13 +39,15 @@ pub struct Consumer {
     db: DatabaseConnection,
     kafka: KafkaOptions,
     event_id_header: Option<&'static str>,
-    identity: Identity,
     /// `None` unless the consumer isolates failures.
     isolation: Option<Arc<isolation::Isolation>>,
     /// Whether the consumer reads Kafka again when its database has lost offsets.
     rewinds: bool,
-    /// Whether SQLSTATE classes 22, 23 and 44 are isolated too, instead of making a dead letter at once.
-    invalid_data_waits: bool,
+    /// Whether an error of SQLSTATE class 22, 23 or 44 is [isolated](Self::isolate_failures) like other errors. By
+    /// default it makes a dead letter at once.
+    pub invalid_data_waits: bool,
+    /// How the inbox identifies an event. The default is its event id.
+    pub identity: Identity,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
     /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Pruning is
@@ -100,10 +104,10 @@ impl Consumer {
         }
     }
 
-    /// Makes the consumer identify each event by a single header, which is given in `name`. This lets the consumer read
-    /// records from producers other than Brew. Debezium's outbox router writes the header `id`, and CloudEvents
-    /// producers write `ce_id`. The id must be unique among all producers of the consumer's topics, so serial ids from
-    /// two different tables are not suitable. A `ce_id` that is not a UUID is combined with `ce_source`.
+    /// Identifies each event by the header `name`, so that the consumer can read records from other producers than
+    /// Brew. Debezium's outbox router writes the header `id`, and CloudEvents producers write `ce_id`. The id must be
+    /// unique among all producers of the consumer's topics, so serial ids from two different tables are not suitable.
+    /// A `ce_id` that is not a UUID is combined with `ce_source`.
     ///
     /// The [`Envelope`] of another producer's record has the outbox id 0 and an empty source.
     #[must_use]
@@ -125,8 +129,8 @@ impl Consumer {
     /// such a success, the consumer assumes an outage. It then makes at most one dead letter a minute, from the fifth
     /// minute on.
     ///
-    /// [`Self::drain`] isolates only classes P0 and 54 and SeaORM's errors, and does not wait. It makes the dead letter
-    /// after three attempts, and assumes an outage if five keys of one event type fail in a row.
+    /// [`Self::drain`] isolates only the listed errors, and does not wait. It makes the dead letter after three
+    /// attempts, and assumes an outage if five keys of one event type fail in a row.
     ///
     /// The later events of a dead letter's key are held until it is applied or discarded. To apply them instead, set
     /// `options.dead_letter_aggregates_wait` to false after this call.
@@ -138,7 +142,7 @@ impl Consumer {
     }
 
     /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates any missing dead-letter
-    /// topics, which are named `<topic>.<name>.dlq`.
+    /// topics, which are named `<topic>.<name>.dlq`. If the inbox needs `migrate`, it logs that and waits.
     ///
     /// If the database is restored or loses commits in a failover, the consumer applies the missing events again.
     ///
@@ -146,9 +150,14 @@ impl Consumer {
     /// At start-up, returns an error if Kafka is unreachable or a topic is missing. A fatal error of the Kafka client
     /// is returned at any time. Outages after start-up are logged with `tracing` and retried.
     pub async fn run(mut self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
-        let Some(prepared) = shutdown.run_until_cancelled(self.prepare()).await else { return Ok(()) };
+        let prepare = async {
+            self.prepare_topics().await?;
+            self.await_inbox(ConsumeMode::Forever).await
+        };
+        let Some(prepared) = shutdown.run_until_cancelled(prepare).await else { return Ok(()) };
         prepared?;
-        let retention = messaging::retention_fetcher(&self.kafka, &self.options.topics);
+
+        let retention = messaging::admin::retention_fetcher(&self.kafka, &self.options.topics);
         let prune = inbox::run_pruner(
             self.db.clone(),
             self.name,
@@ -159,18 +168,39 @@ impl Consumer {
         );
         // This can take minutes on a large inbox, so events do not wait for it.
         let add_event_ids = async { Ok(shutdown.run_until_cancelled(self.add_event_ids()).await) };
-        let consume = self.consume_tracked(&handler, ConsumeMode::Forever, shutdown.clone());
+        let consume = self.run_loop(&handler, ConsumeMode::Forever, shutdown.clone());
         tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }, add_event_ids).map(drop)
     }
 
     /// Consumes events until it reaches the end of the topics, and then returns.
     ///
     /// # Errors
-    /// At start-up, returns an error if Kafka is unreachable or a topic is missing. A fatal error of the Kafka client
-    /// is returned at any time.
+    /// At start-up, returns an error if Kafka is unreachable, a topic is missing or the inbox needs `migrate`. A fatal
+    /// error of the Kafka client is returned at any time.
     pub async fn drain(mut self, handler: impl BatchHandler) -> Result<Consumption, Error> {
-        self.prepare().await?;
+        self.prepare_topics().await?;
+        self.await_inbox(ConsumeMode::UntilIdle).await?;
         self.add_event_ids().await;
-        Ok(self.consume_tracked(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
+        Ok(self.run_loop(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
+    }
+
+    /// Only consumes, for a caller that recovers from a database restore in its own way. Unlike [`Self::run`], it does
+    /// not create the dead-letter topics, prune the inbox or read lost events again.
+    ///
+    /// # Errors
+    /// Returns an error if the Kafka settings are invalid, or if the Kafka client has a fatal error. With
+    /// [`ConsumeMode::UntilIdle`], also returns one if the inbox needs `migrate`.
+    pub async fn consume<H: BatchHandler>(
+        &self,
+        handler: &H,
+        mode: ConsumeMode,
+        shutdown: CancellationToken,
+    ) -> Result<Consumption, Error> {
+        let mut consumer = Self { rewinds: false, ..self.clone() };
+        let Some(prepared) = shutdown.run_until_cancelled(consumer.await_inbox(mode)).await else {
+            return Ok(Consumption::default());
+        };
+        prepared?;
+        Ok(consumer.run_loop(handler, mode, shutdown).await?)
     }
 }

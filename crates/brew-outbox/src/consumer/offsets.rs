@@ -1,52 +1,25 @@
 //! Stores the consumer's offsets in its database as well as in Kafka, so that the consumer can detect a database
 //! restore or a recreated topic. The protocol is explained in `messaging/src/consumer/tracking.rs`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use inbox::internal::{
-    Stamp, StoredOffset, count_gaps, has_stamps, make_holds_old, record_gap, store_stamps, store_topic_id,
+use events::Place;
+use inbox::{
+    gaps::{count_gaps, record_gap},
+    holds::make_holds_old,
+    offsets::{StoredOffset, advance_offsets, store_topic_id},
+    stamps::{Stamp, has_stamps, store_stamps},
 };
 use messaging::{
-    Offsets, Progress, Step,
-    internal::{Stamps, gap_of, report_gaps, stamps_of},
+    Offsets,
+    consumer::{Progress, Stamps, Step},
+    processing::report_gaps,
 };
 use sea_orm::{DatabaseTransaction, DbErr};
 
-use super::{Consumer, ConsumerOptions, Place};
-
-const NO_OFFSETS: &str =
-    "the table inbox_offsets is missing or not granted; run `outbox-publisher migrate --inbox --no-outbox`";
-const CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+use super::Consumer;
 
 impl Consumer {
-    /// Whether the inbox can store offsets. Waits while the database or Kafka is unreachable. Returns an error if the
-    /// inbox stored offsets earlier but no longer can. In that case, the database may have been restored from an older
-    /// backup.
-    pub(super) async fn can_track(&self) -> Result<bool, messaging::Error> {
-        let ConsumerOptions { group, topics, .. } = &self.options;
-        loop {
-            let error = match database::with_timeout(inbox::can_store_offsets(&self.db)).await {
-                Ok(true) => return Ok(true),
-                Err(error) => error.to_string(),
-                Ok(false) => match messaging::Group::new(&self.kafka, group)?.is_tracked(topics).await {
-                    Ok(true) => {
-                        let problem = format!(
-                            "the group {group} has stored offsets in its database, but now {NO_OFFSETS}"
-                        );
-                        return Err(messaging::Error::Configuration { topic: topics.join(", "), problem });
-                    }
-                    Ok(false) => {
-                        tracing::warn!("a restore of the database would go unnoticed, because {NO_OFFSETS}");
-                        return Ok(false);
-                    }
-                    Err(error) => telemetry::chain(&error),
-                },
-            };
-            tracing::warn!(error, "failed to check the inbox; retrying");
-            tokio::time::sleep(CHECK_RETRY_INTERVAL).await;
-        }
-    }
-
     /// Stores each partition's new offset from `steps`. If the database has lost transactions or a topic was
     /// recreated, this returns the offsets from which to read again, and the caller must roll back `tx`.
     pub(super) async fn take_steps(
@@ -57,12 +30,12 @@ impl Consumer {
         let group = &self.options.group;
         // A consumer without rewinds returns to its held offsets too, because its caller may leave records to it there.
         if !has_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.expected)).await? {
-            let held = steps.iter().filter(|step| stamps_of(step).expected.is_some());
+            let held = steps.iter().filter(|step| step.stamps.expected.is_some());
             return Ok(Some(held.map(|step| (step.topic.as_str(), step.partition, step.from)).collect()));
         }
 
         for step in steps {
-            let Some(gap) = gap_of(step) else { continue };
+            let Some(gap) = &step.gap else { continue };
             let first = Place { topic: step.topic.clone(), partition: step.partition, offset: gap.start };
             record_gap(tx, self.name, group, &first, gap.end).await?;
         }
@@ -75,7 +48,7 @@ impl Consumer {
             };
             steps.iter().map(|step| (place(step), step.to)).collect()
         };
-        let stored = inbox::advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
+        let stored = advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
 
         let mut behind = Vec::new();
         let mut must_overwrite = false;
@@ -96,7 +69,7 @@ impl Consumer {
 
         let has_recreated_topic = self.store_topic_ids(tx, steps, &stored).await?;
         if must_overwrite || has_recreated_topic {
-            inbox::advance_offsets(tx, self.name, group, advances(|_| 0)).await?;
+            advance_offsets(tx, self.name, group, advances(|_| 0)).await?;
         }
 
         store_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.new)).await?;
@@ -145,7 +118,7 @@ impl Consumer {
 
 fn select_stamps(steps: &[Step], select: fn(Stamps) -> Option<i64>) -> Vec<Stamp<'_>> {
     let stamps = steps.iter().filter_map(|step| {
-        Some(Stamp { topic: &step.topic, partition: step.partition, value: select(stamps_of(step))? })
+        Some(Stamp { topic: &step.topic, partition: step.partition, value: select(step.stamps)? })
     });
     stamps.collect()
 }

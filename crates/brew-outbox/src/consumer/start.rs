@@ -2,16 +2,25 @@
 
 use std::time::Duration;
 
-use messaging::admin::{self, TopicSpec};
+use inbox::{Schema, holds::is_denied_holds, offsets::can_store_offsets};
+use messaging::{
+    admin::{self, TopicSpec},
+    consumer::ConsumeMode,
+};
 use sea_orm::DbErr;
 
 use super::Consumer;
 use crate::{Error, setup};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const NO_OFFSETS: &str = "the table inbox_offsets is missing or not granted; run `brewctl migrate --inbox \
+                          --no-outbox`, and grant this role SELECT, INSERT and UPDATE on it";
 
 impl Consumer {
-    #[doc(hidden)]
+    /// Checks that the topics exist, and creates their dead-letter topics. [`Self::run`] and [`Self::drain`] call this.
+    ///
+    /// # Errors
+    /// Returns an error if Kafka is unreachable, a topic is missing, or the broker refuses to create a topic.
     pub async fn prepare_topics(&self) -> Result<(), Error> {
         for topic in &self.options.topics {
             admin::offsets(&self.kafka, topic, setup::TIMEOUT).await?;
@@ -21,11 +30,18 @@ impl Consumer {
         Ok(())
     }
 
-    pub(super) async fn prepare(&mut self) -> Result<(), Error> {
-        self.prepare_topics().await?;
+    /// Waits until the consumer can use its inbox. A consumer that must end waits only for an unreachable database.
+    pub(super) async fn await_inbox(&mut self, mode: ConsumeMode) -> Result<(), Error> {
+        while let Some(problem) = retry(|| self.inbox_problem()).await {
+            if mode == ConsumeMode::UntilIdle {
+                return Err(Error::UnusableInbox(problem));
+            }
+            tracing::warn!("not consuming yet: {problem}");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
 
         // Without a hold, a redrive refuses to reorder the key. The consumer can therefore go on.
-        if self.options.dead_letter_aggregates_wait && retry(|| inbox::is_denied_holds(&self.db)).await {
+        if self.options.dead_letter_aggregates_wait && retry(|| is_denied_holds(&self.db)).await {
             tracing::warn!(
                 "a dead letter will not hold its key's later events; grant this role SELECT, INSERT, UPDATE and \
                  DELETE on dead_letter_waits, and restart"
@@ -33,6 +49,13 @@ impl Consumer {
             self.options.dead_letter_aggregates_wait = false;
         }
         Ok(())
+    }
+
+    async fn inbox_problem(&self) -> Result<Option<&'static str>, DbErr> {
+        match Schema::read_on_pool(&self.db).await?.problem() {
+            None => Ok((!can_store_offsets(&self.db).await?).then_some(NO_OFFSETS)),
+            problem => Ok(problem),
+        }
     }
 
     /// Gives the inbox's rows both forms of id, if an older release has stored only one.

@@ -11,10 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use messaging::ApplyError;
+use events::{Envelope, Place};
+use messaging::consumer::{ApplyError, ErrorKind};
 use telemetry::Reason;
-
-use super::{Envelope, Place};
 
 /// An event type has an outage once this many keys have failed in a row.
 const OUTAGE_KEYS: usize = 5;
@@ -35,14 +34,16 @@ impl Streaks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the error that makes the consumer loop dead-letter or retry an event that has failed alone.
-    pub(super) fn judge(&self, event: &Envelope, place: &Place, reason: &Reason) -> ApplyError {
-        let event_type = &event.event_type;
+    /// Converts the error of an event that has failed alone, so that the consumer loop dead-letters or retries it.
+    pub(super) fn judge(&self, event: &Envelope, place: &Place, error: ApplyError) -> ApplyError {
         match self.failures().record_failure(event, place, Instant::now()) {
-            Verdict::DeadLetter => ApplyError::Data(reason.clone()),
-            Verdict::Retry => ApplyError::Unavailable(Reason::plain(format!(
-                "every recent event of the type {event_type:?} has failed: {reason}"
-            ))),
+            Verdict::DeadLetter => ApplyError { kind: ErrorKind::Data, ..error },
+            Verdict::Retry => {
+                let event_type = &event.event_type;
+                let text =
+                    format!("every recent event of the type {event_type:?} has failed: {}", error.reason);
+                ApplyError { kind: ErrorKind::Unavailable, reason: Reason::plain(text), ..error }
+            }
         }
     }
 }
@@ -90,7 +91,7 @@ impl Failures {
     }
 
     fn record_failure(&mut self, event: &Envelope, place: &Place, now: Instant) -> Verdict {
-        // A bad key is no evidence about the type. In the shop, all cancellations may belong to orders that failed.
+        // A bad key does not show an outage. In the shop, all cancellations may belong to orders that failed.
         let key = self.key_of(event, place);
         if self.bad_keys.contains(&key) {
             return Verdict::DeadLetter;

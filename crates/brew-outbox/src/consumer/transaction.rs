@@ -2,13 +2,16 @@
 
 use std::sync::OnceLock;
 
-use inbox::{Arrival, internal::OldHolds};
-use messaging::{Offsets, Step};
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
+use events::Envelope;
+use inbox::{Accepted, Arrival};
+use messaging::{Offsets, consumer::Step};
+use sea_orm::ConnectionTrait;
 use telemetry::spans::statements_under;
 
 use super::{
-    Accepted, Batch, BatchHandler, Consumer, Envelope, Failure, Place, handler::Decoded,
+    Consumer,
+    failure::Failure,
+    handler::{Batch, BatchHandler, Decoded},
     isolation::LockTimeout,
 };
 
@@ -47,11 +50,11 @@ impl Consumer {
             return Ok(Transacted::Behind(offsets));
         }
 
-        // 2. Insert the events' ids into the inbox. crates/inbox/src/lib.rs runs accept.sql, with its ON CONFLICT.
+        // 2. Insert the events' ids into the inbox. crates/inbox/src/accept.rs runs accept.sql and its ON CONFLICT.
         let waits = self.options.dead_letter_aggregates_wait;
-        let old_places = self.old_places(&tx, records).await.map_err(Failure::of_own_statement)?;
-        let arrivals = records.iter().zip(&old_places).map(|(one, old_place)| {
-            Arrival::new(&one.envelope, old_place.as_ref().unwrap_or(&one.first_place), waits)
+        let arrivals = records.iter().map(|one| Arrival {
+            redriven_from: one.redriven_from.as_ref(),
+            ..Arrival::new(&one.envelope, &one.first_place, waits)
         });
         let accepted = inbox::accept(&tx, self.name, self.identity, &Vec::from_iter(arrivals)).await?;
         let new = (0..records.len()).filter(|at| accepted[*at] == Accepted::New);
@@ -77,22 +80,5 @@ impl Consumer {
         let convert = if events.is_empty() { Failure::of_own_statement } else { Failure::from };
         tx.commit().await.map_err(convert)?;
         Ok(Transacted::Committed(Committed { accepted, output, working_types: working_types.into_inner() }))
-    }
-
-    /// For each record that was redriven from before its topic was recreated, returns the position of its hold.
-    async fn old_places<E>(
-        &self,
-        tx: &DatabaseTransaction,
-        records: &[&Decoded<E>],
-    ) -> Result<Vec<Option<Place>>, DbErr> {
-        let is_any_redriven = records.iter().any(|one| one.redriven_from.is_some());
-        let holds = match is_any_redriven && self.options.dead_letter_aggregates_wait {
-            true => OldHolds::read(tx, self.name).await?,
-            false => OldHolds::default(),
-        };
-        let places = records.iter().map(|one| {
-            holds.find(one.redriven_from.as_ref()?, &one.envelope.aggregate_id, one.envelope.outbox_id.0)
-        });
-        Ok(places.collect())
     }
 }

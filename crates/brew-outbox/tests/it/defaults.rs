@@ -55,8 +55,7 @@ async fn default_consumer_keeps_the_order_behind_a_dead_letter() {
     let refused = testkit::read(topic).await.remove(1);
     let texts = refused.header_pairs().map(|(name, value)| (name, str::from_utf8(value).unwrap()));
     let headers = Headers::from_iter(texts).with(header::REDRIVEN_FROM, refused.place().to_string());
-    testkit::send(&testkit::kafka(), vec![Record { topic, key: b"a", payload: &refused.payload, headers }])
-        .await;
+    testkit::send(&testkit::kafka(), vec![Record::new(topic, b"a", &refused.payload, headers)]).await;
     assert_eq!(fixture.drain(fixture.consumer.clone()).await, "1 2 3");
 }
 

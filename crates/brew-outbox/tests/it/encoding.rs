@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use brew_outbox::{Consumer, Failure, Message, accept, consumer::each};
+use database::Decider;
 use events::{Envelope, header};
-use inbox::{Action, DeadLetter, Decider};
+use inbox::decisions::{Action, DeadLetter};
 use messaging::Record;
 use sea_orm::ConnectionTrait;
 
@@ -26,12 +27,7 @@ async fn consumer_applies_and_blocks_keys_outside_the_encoding_before_migration_
             (header::EVENT_TYPE, "数"),
             (header::AGGREGATE_ID, key),
         ];
-        Record {
-            topic: &topic,
-            key: key.as_bytes(),
-            payload: number.as_bytes(),
-            headers: headers.into_iter().collect(),
-        }
+        Record::new(&topic, key.as_bytes(), number.as_bytes(), headers.into_iter().collect())
     });
     testkit::send(&kafka, records.into()).await;
 
@@ -45,16 +41,15 @@ async fn consumer_applies_and_blocks_keys_outside_the_encoding_before_migration_
     assert_eq!(database.number("select sum(number) from seen").await, 5401);
 
     let mut client = database.client().await;
-    let places = inbox::blocking_positions(&client, "tea", &topic, "茶").await.unwrap();
+    let places = inbox::decisions::blocking_positions(&client, "tea", &topic, "茶").await.unwrap();
     let place = &places[0];
     let record = testkit::read(&topic).await.into_iter().find(|record| record.place() == *place).unwrap();
     let event = Envelope::from_headers(record.header_pairs()).unwrap();
     let letter = DeadLetter { place, origin: place, first_place: place, event: Some(&event) };
     let decider = Decider { who: "ada", why: "unlucky" };
-    inbox::record_decision(&mut client, "tea", Action::Discard, letter, decider).await.unwrap();
+    inbox::decisions::record_decision(&mut client, "tea", Action::Discard, letter, decider).await.unwrap();
 
-    let held =
-        inbox::internal::held_offsets(&pool, "tea", vec!["茶".to_owned()], &places[1], 10).await.unwrap();
+    let held = inbox::holds::held_offsets(&pool, "tea", vec!["茶".to_owned()], &places[1], 10).await.unwrap();
     assert_eq!(Vec::from_iter(held.into_values()), ["茶"]);
 }
 
@@ -70,5 +65,5 @@ async fn ids_and_keys_outside_the_encoding_are_stored_as_the_sql_functions_store
 
     let key = "茶\\é\n".repeat(100);
     let stored: String = tx.query_one("select inbox_text($1)", &[&key.as_bytes()]).await.unwrap().get(0);
-    assert_eq!(stored, inbox::internal::escape_text(&key));
+    assert_eq!(stored, inbox::escape_text(&key));
 }

@@ -32,7 +32,7 @@ async fn consumer_deduplicates_cloudevents_by_source_and_id() {
         [("/a", "1", "1"), ("/b", "1", "20"), ("/a", "1", "1"), ("/b", "2", "300"), ("/a", "", "4000")];
     let records = events.map(|(source, id, payload)| {
         let headers = [("ce_source", source), ("ce_id", id), ("ce_type", "counted")].into_iter().collect();
-        Record { topic: &topic, key: b"", payload: payload.as_bytes(), headers }
+        Record::new(&topic, b"", payload.as_bytes(), headers)
     });
     testkit::send(&kafka, records.into()).await;
 

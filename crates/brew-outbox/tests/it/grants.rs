@@ -24,7 +24,7 @@ async fn log_in_with(database: &TestDatabase, grants: &str) -> TestDatabase {
 async fn reject_and_redrive(database: &TestDatabase, login: &TestDatabase) -> u64 {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
-    let record = |payload: &'static [u8], headers| Record { topic: &topic, key: b"a", payload, headers };
+    let record = |payload: &'static [u8], headers| Record::new(&topic, b"a", payload, headers);
     let with_id = |id| Headers::default().with(header::EVENT_ID, id);
     let pool = login.application_pool().await;
     let consumer = Consumer::new("granted", &pool, &kafka, &[&topic]).event_id_header(header::EVENT_ID);
@@ -60,7 +60,7 @@ async fn migrate_lets_an_existing_consumer_role_hold_keys() {
     let database = testkit::database_without_template(released).await;
     let login = log_in_with(&database, RELEASED_GRANTS).await;
 
-    outbox::install(&database.client().await, &inbox::migrations(), None).await.unwrap();
+    outbox::install::install(&database.client().await, &inbox::migrations(), None).await.unwrap();
     assert_eq!(reject_and_redrive(&database, &login).await, 2);
 }
 
@@ -69,4 +69,16 @@ async fn consumer_whose_role_cannot_hold_keys_still_consumes() {
     let database = testkit::database(inbox::migrations()).await;
     let login = log_in_with(&database, RELEASED_GRANTS).await;
     assert_eq!(reject_and_redrive(&database, &login).await, 1);
+}
+
+#[tokio::test]
+async fn drain_names_the_missing_grant_on_the_offsets() {
+    let database = testkit::database(inbox::migrations()).await;
+    let login = log_in_with(&database, "grant select, insert on processed_outbox_ids to ratings").await;
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let consumer = Consumer::new("granted", &login.application_pool().await, &kafka, &[&topic]);
+
+    let error = consumer.drain(each(async |_, _: Message<'_, u8>| Ok(()))).await.unwrap_err();
+    assert!(error.to_string().contains("inbox_offsets"), "{error}");
 }

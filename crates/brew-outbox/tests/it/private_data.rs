@@ -8,7 +8,7 @@ use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement}
 use testkit::{MARKER, Observer, TestDatabase};
 
 const TEST: &str = "private_data::failures_of_a_handler_are_logged_without_the_events_values";
-/// Makes the test's binary run the consumer, because a process can have only one log.
+/// Selects the child process that runs the consumer, because a process can have only one log.
 const TOPIC_VARIABLE: &str = "BREW_TEST_CONSUME_TOPIC";
 
 const SCHEMA: &str = "

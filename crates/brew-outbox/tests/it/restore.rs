@@ -91,7 +91,7 @@ impl Fixture {
 
     /// Commits the topic's end offsets without metadata, as an operator or an older version does.
     pub(crate) async fn reset_group_to_end(&self) {
-        let group = messaging::Group::new(&testkit::kafka(), &self.topic).unwrap();
+        let group = messaging::group::Group::new(&testkit::kafka(), &self.topic).unwrap();
         let ends = group.ends(std::slice::from_ref(&self.topic)).await.unwrap();
         testkit::commit(&group, ends, "").await;
     }
@@ -219,11 +219,22 @@ async fn blocked_record_gets_its_dead_letter_after_a_crash_during_a_replay() {
 }
 
 #[tokio::test]
-async fn consumer_still_runs_if_the_inbox_offsets_table_is_missing() {
+async fn running_consumer_waits_until_an_old_inbox_is_migrated() {
     let fixture = Fixture::new().await;
-    fixture.database.execute("drop table inbox_offsets").await;
+    let downgrade = "drop table inbox_offsets; delete from seaql_migrations where version >= 'inbox_0006'";
+    fixture.database.execute(downgrade).await;
+    let shutdown = CancellationToken::new();
+    let consumer = tokio::spawn(fixture.consumer.clone().run(each(record), shutdown.clone()));
     fixture.publish(&fixture.append_sql(1, 10)).await;
-    fixture.consumer.clone().drain(each(record)).await.unwrap();
+
+    let applied = async || fixture.database.number("select count(*) from seen").await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(applied().await, 0);
+
+    outbox::install::install(&fixture.database.client().await, &inbox::migrations(), None).await.unwrap();
+    until("the events", async || (applied().await == 10).then_some(())).await;
+    shutdown.cancel();
+    consumer.await.unwrap().unwrap();
     fixture.assert_applied_once_in_order(10).await;
 }
 
@@ -238,7 +249,7 @@ async fn consumer_fails_and_suggests_migrating_if_a_restored_backup_lacks_the_in
     let error = fixture.consumer.clone().drain(each(record)).await.unwrap_err();
     assert!(error.to_string().contains("migrate --inbox"), "{error}");
 
-    outbox::install(&fixture.database.client().await, &inbox::migrations(), None).await.unwrap();
+    outbox::install::install(&fixture.database.client().await, &inbox::migrations(), None).await.unwrap();
     fixture.consumer.clone().drain(each(record)).await.unwrap();
     fixture.assert_applied_once_in_order(10).await;
 }
@@ -264,9 +275,4 @@ async fn records_that_expire_unread_are_recorded_as_a_gap() {
     let gap_end = "select gap_end from inbox_offsets
                     where gap = 'Kafka deleted the offsets 3 to 4 before they were read'";
     assert_eq!(fixture.database.number(gap_end).await, 5);
-
-    // An older inbox cannot store the gap, which must not stop the consumer.
-    fixture.database.execute("alter table inbox_offsets drop gap, drop gap_end").await;
-    fixture.drain_after_retention(8).await;
-    assert_eq!(fixture.database.number("select count(*) from seen").await, 4);
 }

@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use brew_outbox::{Due, Event, append, cancel, schedule};
-use outbox::internal::timers;
+use outbox::timers;
 use sea_orm::TransactionTrait;
 use testkit::TestDatabase;
 
-/// Fires what is due, and returns the payloads in the outbox.
+/// Fires the due timers, and returns the payloads in the outbox.
 async fn fired(database: &TestDatabase) -> String {
     let client = database.client().await;
     while timers::fire(&client).await.unwrap() {}

@@ -86,20 +86,13 @@ async fn successor_of_a_stopped_consumer_finds_its_waiting_events() {
 
 #[tokio::test]
 async fn rebalances_among_three_replicas_keep_each_key_in_order() {
-    tokio::join!(assert_rebalances_keep_order(true), assert_rebalances_keep_order(false));
-}
-
-async fn assert_rebalances_keep_order(stores_offsets: bool) {
     let fixture = Fixture::new().await;
     fixture.database.execute(REFUSE_TWO_KEYS).await;
-    if !stores_offsets {
-        fixture.database.execute("drop table inbox_offsets").await;
-    }
     let stop_writing = CancellationToken::new();
     let stop_relay = CancellationToken::new();
     let relay = tokio::spawn(Relay::new(&fixture.producer.url, &testkit::kafka()).run(stop_relay.clone()));
 
-    let group = messaging::Group::new(&testkit::kafka(), &fixture.topic).unwrap();
+    let group = messaging::group::Group::new(&testkit::kafka(), &fixture.topic).unwrap();
     let await_members = async |count: usize| {
         let members = async || group.members(&fixture.topic).await.ok().filter(|found| found.len() == count);
         until("the rebalance", members).await;

@@ -6,10 +6,12 @@ use brew_outbox::{
     CancellationToken, Failure, KafkaOptions, Message,
     consumer::{Consumption, Envelope, each},
 };
-use inbox::{Action, Decider};
+use database::Decider;
+use inbox::decisions::Action;
 use messaging::{
-    DeadLetter, Group, Offsets, admin,
-    internal::{Redrive, redrive_to},
+    Offsets, admin,
+    dead_letter::{DeadLetter, redrive},
+    group::Group,
 };
 use testkit::until;
 
@@ -52,8 +54,7 @@ impl Fixture {
     }
 
     async fn redrive_and_drain(&self, letters: &[DeadLetter]) {
-        let redrives = letters.iter().map(|letter| Redrive { letter, omissions: None, topic: &self.topic });
-        redrive_to(&testkit::kafka(), &Vec::from_iter(redrives), TIMEOUT).await.unwrap();
+        redrive(&testkit::kafka(), &self.topic, letters, TIMEOUT).await.unwrap();
         self.consumer.clone().drain(each(record)).await.unwrap();
     }
 }
@@ -151,9 +152,11 @@ async fn key_in_another_partition_waits_for_the_discard_of_the_old_topics_dead_l
     for DeadLetter { received, origin, first_place, .. } in &letters[..2] {
         let place = received.place();
         let event = Envelope::from_headers(received.header_pairs()).unwrap();
-        let letter = inbox::DeadLetter { place: &place, origin, first_place, event: Some(&event) };
+        let letter = inbox::decisions::DeadLetter { place: &place, origin, first_place, event: Some(&event) };
         let decider = Decider { who: "ada", why: "obsolete" };
-        inbox::record_decision(&mut client, "restored", Action::Discard, letter, decider).await.unwrap();
+        inbox::decisions::record_decision(&mut client, "restored", Action::Discard, letter, decider)
+            .await
+            .unwrap();
     }
 
     fixture.redrive_and_drain(&letters[2..]).await;
