@@ -1,124 +1,73 @@
 //! The relay's entry point. It groups the outboxes by database, and starts each database's shared tasks.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use database::ConnectionString;
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use outbox::internal::LockPolicy;
+use outbox::Wake;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Delivery, Error, Mode, RecordFormat, Report, Setup, Source, UpkeepOptions, Wake, WantedMode,
-    connector::Connector,
-    driver,
+    Delivery, Error, Mode, Report, Setup, Source, WantedMode, driver,
     notify_listener::listen,
     options::check_rules,
     report::add_reports,
     shared::{Database, OTHER_CONNECTIONS, tenants},
 };
 
-/// The settings that apply to all outboxes of [`run_all`]. outbox-publisher reads them from its table `[relay]`.
-#[derive(Debug, Clone, serde::Deserialize, serde::Serialize)]
-#[non_exhaustive]
-pub struct SharedOptions {
-    /// The Kafka record headers to write.
-    #[serde(rename = "cloudevents", with = "crate::records::as_flag")]
-    pub format: RecordFormat,
-    /// Partition maintenance.
-    #[serde(skip)]
-    pub upkeep: UpkeepOptions,
-    /// The settings of partition maintenance that [`UpkeepOptions`] lacks.
-    #[doc(hidden)]
-    #[serde(skip)]
-    pub lock_policy: LockPolicy,
-    /// The maximum number of connections to one database. Four of them are reserved for work other than publishing. CDC
-    /// and exactly-once delivery open their own connections, which do not count towards this limit.
-    pub max_connections: usize,
-    /// The connectors of the sources that are in connector mode, by source name.
-    #[doc(hidden)]
-    #[serde(skip)]
-    pub connectors: BTreeMap<String, Arc<Connector>>,
-}
-
-impl Default for SharedOptions {
-    fn default() -> Self {
-        Self {
-            format: RecordFormat::Brew,
-            upkeep: UpkeepOptions::default(),
-            lock_policy: LockPolicy::default(),
-            max_connections: 20,
-            connectors: BTreeMap::new(),
-        }
-    }
-}
-
-impl SharedOptions {
-    /// Checks the ranges of the settings.
-    ///
-    /// # Errors
-    /// Returns an error that names the invalid key.
-    pub fn validate(&self) -> Result<(), Error> {
-        check_rules(&[(self.max_connections > OTHER_CONNECTIONS, "max_connections must be at least 5")])?;
-        self.upkeep.validate_with(self.lock_policy)
-    }
-}
-
-/// Publishes several outboxes until `shutdown`, and maintains their partitions. Outboxes whose URLs differ only in
-/// `?schema=` share their connections. A URL with a pattern, such as `?schema=tenant_*`, stands for the outboxes in all
-/// matching schemas, including those that are created later.
+/// Publishes outboxes until `shutdown` is cancelled, or until they are drained in [`Mode::UntilDrained`]. At shutdown,
+/// each relay finishes its current batch. Failures are logged and retried, with a backoff from 50 ms to 5 s. An outbox
+/// with an old schema is not published until `migrate` has run.
+///
+/// Outboxes whose URLs differ only in `?schema=` share their connections. A URL with a pattern, such as
+/// `?schema=tenant_*`, selects the outboxes in all matching schemas, also in schemas that are created later.
 ///
 /// # Errors
 /// Returns an error if the options are invalid or a worker panics. The options are checked before connecting. Returns
-/// [`Error::LateCopies`] if a relay has to stop before it has repaired a compacted topic.
-pub async fn run_all(
-    setups: Vec<Setup>,
-    shared: SharedOptions,
-    shutdown: CancellationToken,
-) -> Result<Report, Error> {
-    shared.validate()?;
+/// [`Error::LateCopies`] if a relay has to stop before it has repaired a compacted topic, and [`Error::NeedsOperator`]
+/// if an outbox cannot be drained.
+pub async fn run(setups: Vec<Setup>, shutdown: CancellationToken) -> Result<Report, Error> {
     let mut databases: Vec<Vec<Setup>> = Vec::new();
     for setup in setups {
         validate(&setup)?;
-        match databases.iter_mut().find(|group| can_share(&group[0], &setup, &shared)) {
+        match databases.iter_mut().find(|group| can_share(&group[0], &setup)) {
             Some(group) => group.push(setup),
             None => databases.push(vec![setup]),
         }
     }
-    let running = databases.into_iter().map(|group| run_database(group, &shared, &shutdown));
+    let running = databases.into_iter().map(|group| run_database(group, &shutdown));
     add_reports(Report::default(), FuturesUnordered::from_iter(running)).await
 }
 
-fn validate(Setup { source, options, .. }: &Setup) -> Result<(), Error> {
+fn validate(Setup { source, options, upkeep, .. }: &Setup) -> Result<(), Error> {
     options.validate()?;
+    upkeep.validate()?;
+
     let is_polled = source.delivery == Delivery::AtLeastOnce && source.mode != WantedMode::Cdc;
     let rule = format!("{}: a pattern of schemas requires at-least-once polling", source.name);
     check_rules(&[(is_polled || ConnectionString::schema_pattern(&source.url).is_none(), &rule)])
 }
 
 /// Whether two outboxes can use the same Postgres connections and Kafka producers.
-fn can_share(one: &Setup, other: &Setup, shared: &SharedOptions) -> bool {
+fn can_share(one: &Setup, other: &Setup) -> bool {
     let servers = |Source { url, direct_url, prepared, .. }: &Source| {
         let parse = |url: &str| Some(url.parse::<ConnectionString>().ok()?.without_schema());
         Some((parse(url)?, parse(direct_url)?, *prepared, url == direct_url))
     };
     servers(&one.source).is_some_and(|found| Some(found) == servers(&other.source))
         && [one, other].iter().all(|setup| setup.source.delivery == Delivery::AtLeastOnce)
-        && [one, other].iter().all(|setup| !shared.connectors.contains_key(&setup.source.name))
+        && [one, other].iter().all(|setup| setup.connector.is_none())
         && one.options == other.options
-        && one.target.kafka == other.target.kafka
+        && one.kafka == other.kafka
 }
 
 /// Publishes the outboxes of one database. `group` must not be empty.
-async fn run_database(
-    group: Vec<Setup>,
-    shared: &SharedOptions,
-    shutdown: &CancellationToken,
-) -> Result<Report, Error> {
+async fn run_database(group: Vec<Setup>, shutdown: &CancellationToken) -> Result<Report, Error> {
     let Setup { source, options, mode, wake, .. } = group[0].clone();
     let is_shared = group.len() > 1 || ConnectionString::schema_pattern(&source.url).is_some();
     let database =
-        Arc::new(Database::new(&source.name, is_shared, shared.max_connections - OTHER_CONNECTIONS));
+        Arc::new(Database::new(&source.name, is_shared, options.max_connections - OTHER_CONNECTIONS));
     let listens = group.iter().any(|setup| setup.source.listen);
     // A notification does not identify its outbox. If the database can have several outboxes, a notification therefore
     // wakes only the watcher task, which checks their id sequences to find the outboxes with new rows.
@@ -126,7 +75,7 @@ async fn run_database(
 
     let mut relays = JoinSet::new();
     for setup in group {
-        let setup = Config::new(setup, shared, Arc::clone(&database));
+        let setup = setup.for_outbox(setup.source.clone(), &database);
         if let Some(pattern) = ConnectionString::schema_pattern(&setup.source.url) {
             relays.spawn(tenants::run(setup, pattern, shutdown.clone()));
         } else {

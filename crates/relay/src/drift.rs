@@ -4,10 +4,13 @@
 use std::{convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
-use outbox::internal::{Drift, connector, drift, drift_interval};
+use outbox::{
+    connector,
+    drift::{Drift, drift, drift_interval},
+};
 use telemetry::{catalogue, metrics};
 
-use crate::Config;
+use crate::Setup;
 
 #[derive(Default)]
 pub(crate) struct Found {
@@ -16,7 +19,7 @@ pub(crate) struct Found {
 }
 
 /// Checks for drift periodically. Logs each problem when it appears, and keeps the gauges up to date.
-pub(crate) async fn watch(setup: &Config) -> Infallible {
+pub(crate) async fn watch(setup: &Setup) -> Infallible {
     let source = &setup.source.name;
     let mut known = Vec::new();
     loop {
@@ -37,8 +40,8 @@ pub(crate) async fn watch(setup: &Config) -> Infallible {
     }
 }
 
-async fn problems(setup: &Config) -> Result<Found, outbox::Error> {
-    let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
+async fn problems(setup: &Setup) -> Result<Found, outbox::Error> {
+    let borrowed = setup.database.checks.client(&setup.direct_session()).await?;
     let mut found = Found { drift: drift(&borrowed.client).await?, gaps: 0 };
     if setup.connector.is_some() {
         found.gaps = connector::status(&borrowed.client).await?.map_or(0, |stream| stream.gaps.len());
@@ -49,11 +52,11 @@ async fn problems(setup: &Config) -> Result<Found, outbox::Error> {
     Ok(found)
 }
 
-pub(crate) fn record(setup: &Config, found: &Found) {
+pub(crate) fn record(setup: &Setup, found: &Found) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
     if setup.connector.is_some() {
         metrics::gauge(&catalogue::OUTBOX_GAPS).record(found.gaps as f64, &label);
     }
-    // Gaps count as drift too, because the alert rules of version 1.3.0 have no rule for them.
+    // Gaps count as drift too, as the manual states. The alert rules subtract them again.
     metrics::gauge(&catalogue::OUTBOX_DRIFT).record((found.drift.len() + found.gaps) as f64, &label);
 }

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use outbox::{Decider, Mode as PublishMode};
-use telemetry::internal::Repeats;
-use tokio_postgres::error::SqlState;
+use database::Decider;
+use outbox::cdc::Mode as PublishMode;
+use telemetry::Repeats;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Delivery, Error, Mode, Report, TurnError, cdc, connector, drift, exactly_once, gauges,
+    Delivery, Error, Mode, Report, Setup, TurnError, cdc, connector, drift, exactly_once, gauges,
     late_copies, maintenance, metrics, polling, presence::registered, requeue_scan, seeded_bugs, timers,
     tracker::Tracker,
 };
@@ -22,17 +22,19 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes one outbox until `shutdown`, or until it is drained in [`Mode::UntilDrained`]. In [`Mode::Forever`], this
 /// also updates its gauges, checks it for drift and maintains its partitions.
-pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Result<Report, Error> {
-    if let Some(connector) = &setup.connector
-        && shutdown
-            .run_until_cancelled(Box::pin(connector::await_takeover(&setup, connector)))
-            .await
-            .is_none()
-    {
-        return Ok(Report::default());
+pub(crate) async fn run_outbox(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
+    let mut tracker = Tracker::new(&setup);
+    let started = Box::pin(async {
+        match &setup.connector {
+            Some(connector) => connector::await_takeover(&setup, connector).await,
+            None => await_current_schema(&setup, &mut tracker).await,
+        }
+    });
+    if shutdown.run_until_cancelled(started).await.transpose()?.is_none() {
+        return Ok(tracker.report);
     }
 
-    let mut total = Report::default();
+    let mut total = tracker.report;
     loop {
         let report = run_tasks(&setup, &shutdown).await;
         let may_have_requeued = Box::pin(late_copies::finish(&setup)).await;
@@ -44,8 +46,29 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
     }
 }
 
+/// Waits until `migrate` has applied this version's migrations. The relay is not ready meanwhile, and names the cause.
+async fn await_current_schema(setup: &Setup, tracker: &mut Tracker<'_>) -> Result<(), Error> {
+    let session = setup.direct_session();
+    loop {
+        let check = async {
+            let borrowed = setup.database.checks.client(&session).await?;
+            outbox::install::require_current(&borrowed.client).await.map(|()| borrowed.give_back())
+        };
+        let Err(error) = check.await else { return Ok(()) };
+        tokio::time::sleep(retry_delay(setup, tracker, error)?).await;
+    }
+}
+
+/// Reports `error`, and returns the delay before the next attempt. A drain fails instead of waiting for an operator.
+fn retry_delay(setup: &Setup, tracker: &mut Tracker<'_>, error: outbox::Error) -> Result<Duration, Error> {
+    if error.needs_operator() && setup.mode == Mode::UntilDrained {
+        return Err(Error::NeedsOperator(setup.source.name.clone(), error));
+    }
+    Ok(tracker.failed(&error.into(), false))
+}
+
 /// Runs the publish mode and the outbox's background tasks, until the publish mode ends.
-async fn run_tasks(setup: &Config, shutdown: &CancellationToken) -> Result<Report, Error> {
+async fn run_tasks(setup: &Setup, shutdown: &CancellationToken) -> Result<Report, Error> {
     let is_forever = setup.mode == Mode::Forever;
     let publish = async {
         let mut report = Report::default();
@@ -69,16 +92,16 @@ async fn run_tasks(setup: &Config, shutdown: &CancellationToken) -> Result<Repor
         never = gauges::record_status(setup), if is_forever => match never {},
         never = timers::run(setup), if is_forever => match never {},
         never = drift::watch(setup), if is_forever => match never {},
-        never = requeue_scan::scan_for_late_rows(setup), if is_forever => match never {},
-        never = maintenance::in_slow_round(setup), if is_forever && setup.shared.upkeep.enabled => match never {},
+        never = requeue_scan::run(setup), if is_forever => match never {},
+        never = maintenance::run(setup), if is_forever && setup.upkeep.enabled => match never {},
     }
 }
 
-async fn follow_mode(setup: &Config, shutdown: &CancellationToken) -> Result<Report, Error> {
+async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Report, Error> {
     let mut tracker = Tracker::new(setup);
     let mut setting_applied = false;
     while !shutdown.is_cancelled() {
-        let pause = match Box::pin(prepare_mode(setup, &mut setting_applied)).await {
+        match Box::pin(prepare_mode(setup, &mut setting_applied)).await {
             Ok(Some(mode)) => {
                 tracker.reset_delay();
                 tracing::info!(source = setup.source.name, mode = mode.as_str(), "publishing");
@@ -87,15 +110,16 @@ async fn follow_mode(setup: &Config, shutdown: &CancellationToken) -> Result<Rep
                 if finished {
                     break;
                 }
-                continue;
             }
-            Ok(None) => HANDOVER_INTERVAL,
-            Err(error) if error.needs_operator() && setup.mode == Mode::UntilDrained => {
-                return Err(Error::Options(vec![format!("sources.{}: {error}", setup.source.name)]));
+            Ok(None) => _ = shutdown.run_until_cancelled(tokio::time::sleep(HANDOVER_INTERVAL)).await,
+            Err(error) => {
+                let pause = retry_delay(setup, &mut tracker, error)?;
+                shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+                // A missing outbox passes the first check of the schema, and an older release may install it later.
+                let checked = Box::pin(await_current_schema(setup, &mut tracker));
+                shutdown.run_until_cancelled(checked).await.transpose()?;
             }
-            Err(error) => tracker.failed(&error.into(), false),
-        };
-        shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+        }
     }
     Ok(tracker.report)
 }
@@ -103,64 +127,42 @@ async fn follow_mode(setup: &Config, shutdown: &CancellationToken) -> Result<Rep
 /// Returns the publish mode to run in. In CDC mode, the shards are reserved for the CDC leader, so a switch to polling
 /// must first release them. Returns `None` if the switch has to wait because another replica is still reading the WAL.
 async fn prepare_mode(
-    setup: &Config,
+    setup: &Setup,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
-    let session = setup.options.direct_session(&setup.source);
+    let session = setup.direct_session();
     let borrowed = setup.database.checks.client(&session).await?;
-    outbox::check_fixed_rows(&borrowed.client).await?;
-    if outbox::internal::connector::is_spill(&borrowed.client).await? {
+    outbox::install::check_fixed_rows(&borrowed.client).await?;
+    if outbox::connector::is_spill(&borrowed.client).await? {
         let rule = "be published with its connector's file (--debezium, or sources.NAME.debezium)";
         return Err(outbox::Error::Invalid { field: "this outbox", rule });
     }
     borrowed.give_back();
     if setup.mode == Mode::UntilDrained {
-        check_schema_version(setup).await?;
         apply_mode_setting(setup, setting_applied).await?;
     }
     let borrowed = setup.database.checks.client(&session).await?;
-    let is_polling = outbox::shared::is_polling(&borrowed.client).await?;
+    let is_polling = outbox::cdc::is_polling(&borrowed.client).await?;
     borrowed.give_back();
     if is_polling { Ok(Some(PublishMode::Polling)) } else { cdc::effective_mode(setup).await }
 }
 
-/// Fails if the outbox lacks a migration that publishing needs. Most migrations are not needed for that.
-async fn check_schema_version(setup: &Config) -> Result<(), outbox::Error> {
-    let session = setup.options.direct_session(&setup.source);
-    let borrowed = setup.database.checks.client(&session).await?;
-    if outbox::missing_migrations(&borrowed.client, &outbox::migrations("any")).await?.is_empty() {
-        borrowed.give_back();
-        return Ok(());
-    }
-
-    let outdated = [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_FUNCTION];
-    match outbox::Session::on(borrowed.client, &session).await {
-        Err(outbox::Error::Session(error)) if error.code().is_some_and(|code| outdated.contains(code)) => {
-            Err(outbox::Error::Invalid {
-                field: "the outbox",
-                rule: "be upgraded with `outbox-publisher migrate`",
-            })
-        }
-        prepared => prepared.map(drop),
-    }
-}
-
 /// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.
-async fn apply_mode_setting(setup: &Config, setting_applied: &mut bool) -> Result<(), outbox::Error> {
+async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result<(), outbox::Error> {
     let (Some(mode), false) = (setup.source.mode.wanted(), *setting_applied) else { return Ok(()) };
-    let session = setup.options.direct_session(&setup.source);
+    let session = setup.direct_session();
     let decider = Decider { who: "publisher", why: "its settings" };
     if mode == PublishMode::Cdc {
         // Use a separate connection, because creating the replication slot waits for all open transactions.
-        let mut client = outbox::internal::connect_for_relay(&session).await?;
-        outbox::internal::limit_silence(&client, session.idle_in_transaction_timeout).await?;
+        let mut client = outbox::connection::connect_for_relay(&session).await?;
+        outbox::connection::limit_silence(&client, session.idle_in_transaction_timeout).await?;
         // First check that this role can read the WAL. If it cannot, the switch would stop the other replicas from
         // polling, and no replica would publish.
-        outbox::check_stream(&client).await?.usable()?;
-        outbox::set_mode(&mut client, mode, decider).await?;
+        outbox::cdc::check_stream(&client).await?.usable()?;
+        outbox::cdc::set_mode(&mut client, mode, decider).await?;
     } else {
         let mut borrowed = setup.database.checks.client(&session).await?;
-        outbox::set_mode(&mut borrowed.client, mode, decider).await?;
+        outbox::cdc::set_mode(&mut borrowed.client, mode, decider).await?;
         borrowed.give_back();
     }
     *setting_applied = true;
@@ -170,7 +172,7 @@ async fn apply_mode_setting(setup: &Config, setting_applied: &mut bool) -> Resul
 /// Publishes in `mode` until the relay finishes or the stored mode changes. Returns the totals, and whether the relay
 /// has finished.
 async fn run_mode(
-    setup: &Config,
+    setup: &Setup,
     mode: PublishMode,
     setting_applied: &mut bool,
     shutdown: &CancellationToken,
@@ -216,8 +218,8 @@ async fn run_mode(
 
 /// Waits until the stored publish mode differs from `mode`. In polling mode, this also returns if some shards are still
 /// reserved for the CDC leader, which happens when that leader dies during a switch.
-async fn mode_changed(setup: &Config, mode: PublishMode, setting_applied: &mut bool) {
-    let session = setup.options.direct_session(&setup.source);
+async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bool) {
+    let session = setup.direct_session();
     let errors = Repeats::default();
     loop {
         // Switch to the configured publish mode here, while the relay is already publishing. A switch to CDC creates a
@@ -240,12 +242,13 @@ async fn mode_changed(setup: &Config, mode: PublishMode, setting_applied: &mut b
         let changed = async {
             let borrowed = setup.database.checks.client(&session).await?;
             // One query answers the usual case.
-            if mode == PublishMode::Polling && outbox::internal::stays_polling(&borrowed.client).await? {
+            if mode == PublishMode::Polling && outbox::cdc::stays_polling(&borrowed.client).await? {
                 borrowed.give_back();
                 return Ok(false);
             }
-            let orphaned = mode == PublishMode::Polling && outbox::is_streaming(&borrowed.client).await?;
-            let changed = orphaned || outbox::effective_mode(&borrowed.client).await?.0 != mode;
+            let orphaned =
+                mode == PublishMode::Polling && outbox::cdc::is_streaming(&borrowed.client).await?;
+            let changed = orphaned || outbox::cdc::effective_mode(&borrowed.client).await?.0 != mode;
             borrowed.give_back();
             Ok::<_, outbox::Error>(changed)
         };

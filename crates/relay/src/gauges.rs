@@ -5,14 +5,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use messaging::send_failure::{SendFailure, refusal};
 use opentelemetry::{KeyValue, metrics::Gauge};
-use outbox::internal::{WaitingTopic, store_kafka_problem, waiting_topics};
+use outbox::admin::{store_kafka_problem, waiting_topics};
 use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
 
-use crate::Config;
+use crate::Setup;
 
 /// The minimum wait between two checks of the outbox's status, which update the gauges.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 /// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the
 /// outbox is locked, the gauges keep their last values. The relay is not ready once they are stale, because no alert on
 /// them could fire.
-pub(crate) async fn record_status(setup: &Config) -> Infallible {
+pub(crate) async fn record_status(setup: &Setup) -> Infallible {
     let (next_update, due) = watch::channel(Instant::now());
     tokio::select! {
         never = update_gauges(setup, &next_update) => never,
@@ -45,7 +46,7 @@ pub(crate) async fn record_status(setup: &Config) -> Infallible {
     }
 }
 
-async fn report_stale_gauges(setup: &Config, mut due: watch::Receiver<Instant>) -> Infallible {
+async fn report_stale_gauges(setup: &Setup, mut due: watch::Receiver<Instant>) -> Infallible {
     let [.., part] = health_parts(setup);
     loop {
         let stale_at = *due.borrow_and_update() + stale_after();
@@ -63,8 +64,8 @@ fn stale_after() -> Duration {
 }
 
 /// After each successful update, sends the time of the next one to `next_update`.
-async fn update_gauges(setup: &Config, next_update: &watch::Sender<Instant>) -> Infallible {
-    let Config { source, health, .. } = setup;
+async fn update_gauges(setup: &Setup, next_update: &watch::Sender<Instant>) -> Infallible {
+    let Setup { source, health, .. } = setup;
     let session = setup.options.direct_session(source);
     let [schema_part, topics_part, _] = health_parts(setup);
     let mut kafka_problem = setup.kafka_problem.subscribe();
@@ -75,15 +76,17 @@ async fn update_gauges(setup: &Config, next_update: &watch::Sender<Instant>) -> 
             let mut borrowed = setup.database.checks.client(&session).await?;
             borrowed_at = Some(Instant::now());
             let client = &mut borrowed.client;
-            match outbox::check_fixed_rows(client).await {
+            match outbox::install::check_fixed_rows(client).await {
                 Ok(()) => health.ready(&schema_part),
                 Err(outbox::Error::Session(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
                     return Err(error.into());
                 }
                 Err(error) => health.not_ready(&schema_part, telemetry::chain(&error)),
             }
+            let is_refusal = |reason: &str| SendFailure::parse(reason).kafka_error().stops_partition();
+            let waiting = waiting_topics(client, is_refusal).await?;
             let refusals: Vec<_> =
-                waiting_topics(client).await?.iter().filter_map(WaitingTopic::refusal).collect();
+                waiting.iter().filter_map(|one| refusal(&one.topic, &one.reason)).collect();
             match refusals.is_empty() {
                 true => health.ready(&topics_part),
                 false => health.not_ready(&topics_part, refusals.join("; ")),
@@ -93,7 +96,7 @@ async fn update_gauges(setup: &Config, next_update: &watch::Sender<Instant>) -> 
                 store_kafka_problem(client, &problem).await?;
             }
             let (found, queue_usage) =
-                (outbox::gauges(client).await?, outbox::notify_queue_usage(client).await?);
+                (outbox::admin::gauges(client).await?, outbox::wake::notify_queue_usage(client).await?);
             let stream_lag = check_stream(setup, client).await?;
             borrowed.give_back();
             let (pending, parked) = (found.pending as f64, found.parked as f64);
@@ -131,11 +134,11 @@ async fn update_gauges(setup: &Config, next_update: &watch::Sender<Instant>) -> 
 
 /// In connector mode, reports every replica as not ready while the stream is stopped or late. Returns the stream's lag
 /// in seconds, or 0 in the other modes.
-async fn check_stream(setup: &Config, client: &tokio_postgres::Client) -> Result<f64, outbox::Error> {
+async fn check_stream(setup: &Setup, client: &tokio_postgres::Client) -> Result<f64, outbox::Error> {
     if setup.connector.is_none() {
         return Ok(0.0);
     }
-    let Some(status) = Box::pin(outbox::internal::connector::status(client)).await? else { return Ok(0.0) };
+    let Some(status) = Box::pin(outbox::connector::status(client)).await? else { return Ok(0.0) };
     let part = format!("slot of {}", setup.source.name);
     match &status.problem {
         Some(problem) if status.is_stopped => setup.health.not_ready(part, problem),
@@ -150,19 +153,19 @@ async fn check_stream(setup: &Config, client: &tokio_postgres::Client) -> Result
 
 /// Called when an outbox no longer exists. Clears the readiness checks and gauges that [`record_status`] set for it. A
 /// metric series cannot be removed, so the gauges are set to 0, which resolves their alerts.
-pub(crate) fn clear(setup: &Config) {
+pub(crate) fn clear(setup: &Setup) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());
     crate::drift::record(setup, &crate::drift::Found::default());
     crate::timers::clear(setup);
 }
 
-fn health_parts(setup: &Config) -> [String; 3] {
+fn health_parts(setup: &Setup) -> [String; 3] {
     ["schema", "topics", "gauges"].map(|part| format!("{part} of {}", setup.source.name))
 }
 
 /// Records `values`, which are in the order of [`STATUS_GAUGES`].
-fn record(setup: &Config, values: [f64; STATUS_GAUGES.len()]) {
+fn record(setup: &Setup, values: [f64; STATUS_GAUGES.len()]) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
     for (metric, value) in STATUS_GAUGES.into_iter().zip(values) {
         metrics::gauge(metric).record(value, &label);

@@ -8,15 +8,16 @@
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
+use database::Decider;
 use outbox::{
-    Decider, PendingRow, Selection,
-    internal::{RowTopics, newest_of_keys, store_repair, topics_of},
+    PendingRow,
+    admin::{RowTopics, Selection, newest_of_keys, store_repair, topics_of},
 };
 use runtime::UnsavedWork;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    Config, Delivery, Error, TurnError,
+    Delivery, Error, Setup, TurnError,
     suspects::{SuspectRows, Suspects},
 };
 
@@ -46,7 +47,7 @@ pub(crate) struct Unconfirmed {
 }
 
 impl Unconfirmed {
-    pub(crate) fn new(setup: &Config, rows: &[PendingRow<'_>]) -> Self {
+    pub(crate) fn new(setup: &Setup, rows: &[PendingRow<'_>]) -> Self {
         // Kafka fences an exactly-once publisher, and connector mode has no rows of the newest events.
         let repairs_keys = setup.connector.is_none() && setup.source.delivery == Delivery::AtLeastOnce;
         let rows = if repairs_keys { rows } else { &[] };
@@ -61,7 +62,7 @@ impl Unconfirmed {
     }
 
     /// Takes all suspects for a repair. They return if the repair is cancelled.
-    fn take_suspects(setup: &Config) -> Self {
+    fn take_suspects(setup: &Setup) -> Self {
         let SuspectRows { ids, topics, unsaved } = setup.suspects.send_replace(SuspectRows::default());
         Self { ids: Vec::from_iter(ids), topics, unsaved, suspects: setup.suspects.clone() }
     }
@@ -90,7 +91,7 @@ impl Drop for Unconfirmed {
 }
 
 /// Repairs the suspects' keys while the relay runs. It is safe to cancel.
-pub(crate) async fn repair(setup: &Config) -> Infallible {
+pub(crate) async fn repair(setup: &Setup) -> Infallible {
     let source = &setup.source.name;
     let mut changes = setup.suspects.subscribe();
     loop {
@@ -119,7 +120,7 @@ pub(crate) async fn repair(setup: &Config) -> Infallible {
 
 /// Stores or completes the repair, after this replica has sent its last batch. Returns whether that may have made rows
 /// pending.
-pub(crate) async fn finish(setup: &Config) -> Result<bool, Error> {
+pub(crate) async fn finish(setup: &Setup) -> Result<bool, Error> {
     let source = &setup.source.name;
     let mut suspects = Unconfirmed::take_suspects(setup);
     if suspects.is_empty() {
@@ -148,12 +149,12 @@ pub(crate) async fn finish(setup: &Config) -> Result<bool, Error> {
     finished.map_err(|_| Error::LateCopies(source.clone()))
 }
 
-/// Returns `topics` without those that Kafka reports as not compacted. A needless repair only causes duplicates.
-async fn possibly_compacted(setup: &Config, topics: &BTreeSet<String>) -> Vec<String> {
+/// Returns the topics that are compacted, or whose policy is unknown. A needless repair only causes duplicates.
+async fn possibly_compacted(setup: &Setup, topics: &BTreeSet<String>) -> Vec<String> {
     let mut remaining = Vec::from_iter(topics.iter().cloned());
     let look_up = async {
         for topic in topics {
-            if let Ok(false) = messaging::is_compacted(&setup.target.kafka, topic, LOOKUP_TIMEOUT).await {
+            if let Ok(false) = messaging::admin::is_compacted(&setup.kafka, topic, LOOKUP_TIMEOUT).await {
                 remaining.retain(|other| other != topic);
             }
         }
@@ -164,8 +165,8 @@ async fn possibly_compacted(setup: &Config, topics: &BTreeSet<String>) -> Vec<St
 
 /// Returns the suspects for the next round. Some remain only if another replica is the CDC leader, whose stream can
 /// overtake a republished row.
-async fn finish_once(setup: &Config, suspects: &[i64], compacted: &[String]) -> Result<Vec<i64>, TurnError> {
-    let session = setup.options.direct_session(&setup.source);
+async fn finish_once(setup: &Setup, suspects: &[i64], compacted: &[String]) -> Result<Vec<i64>, TurnError> {
+    let session = setup.direct_session();
     let mut borrowed = setup.database.maintenance.client(&session).await?;
     let is_stored = store_repair(&mut borrowed.client, suspects, compacted, DECIDER).await?;
     borrowed.give_back();
@@ -173,14 +174,14 @@ async fn finish_once(setup: &Config, suspects: &[i64], compacted: &[String]) -> 
 }
 
 /// Returns the suspects for the next round.
-async fn repair_once(setup: &Config, suspects: &[i64]) -> Result<Vec<i64>, TurnError> {
-    let session = setup.options.direct_session(&setup.source);
+async fn repair_once(setup: &Setup, suspects: &[i64]) -> Result<Vec<i64>, TurnError> {
+    let session = setup.direct_session();
     let borrowed = setup.database.maintenance.client(&session).await?;
     let RowTopics { topics, highest_id } = topics_of(&borrowed.client, suspects).await?;
     borrowed.give_back();
     let mut compacted = Vec::new();
     for topic in topics {
-        match messaging::is_compacted(&setup.target.kafka, &topic, setup.options.connect_timeout()).await {
+        match messaging::admin::is_compacted(&setup.kafka, &topic, setup.options.connect_timeout()).await {
             Ok(false) => {}
             // The login may lack DescribeConfigs. A needless repair only causes duplicates.
             Ok(true) | Err(messaging::Error::Configuration { .. }) => compacted.push(topic),
@@ -199,9 +200,8 @@ async fn repair_once(setup: &Config, suspects: &[i64]) -> Result<Vec<i64>, TurnE
     let ids: Vec<i64> = keys.iter().filter(|newest| newest.is_published).map(|newest| newest.id).collect();
     if !ids.is_empty() {
         tracing::warn!(source = setup.source.name, rows = ids.len(), "republishing, because {}", DECIDER.why);
-        let mut selection = Selection::default();
-        selection.ids = Some(ids);
-        outbox::republish(&mut borrowed.client, &selection, DECIDER, false).await?;
+        let selection = Selection { ids: Some(ids), ..Selection::default() };
+        outbox::admin::republish(&mut borrowed.client, &selection, DECIDER, false).await?;
     }
     borrowed.give_back();
     Ok(keys.iter().map(|newest| if newest.is_published { newest.id } else { newest.first_id }).collect())

@@ -1,27 +1,26 @@
 //! The relay: moves outbox rows to Kafka, at least once and in order per aggregate, with any number of replicas.
 //!
 //! Start reading at `publish/mod.rs`, which has the loop: lock shards, fetch, produce, mark, commit. Three independent
-//! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run_all`] picks one of them.
+//! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run`] picks one of them.
 //! `connector/` streams a Debezium connector's tables, and uses the loop for the events that it cannot send at once.
 //! `shared/` lets idle outboxes sleep, and lets the outboxes of one database share their connections.
 
+pub mod connector;
+
 mod cdc;
-mod compat;
-mod connector;
 mod databases;
 mod drift;
 mod driver;
 mod error;
 mod exactly_once;
 mod gauges;
-#[doc(hidden)]
-pub mod internal;
 mod late_copies;
 mod maintenance;
 mod metrics;
 mod notify_listener;
 mod options;
 mod overdue;
+mod partition_counts;
 mod polling;
 mod presence;
 mod publish;
@@ -40,16 +39,12 @@ mod turn;
 mod upkeep_options;
 mod worker;
 
-pub use outbox::Wake;
-
-pub use compat::{run, run_with_format};
-pub use databases::{SharedOptions, run_all};
+pub use databases::run;
 pub use error::Error;
-pub use maintenance::upkeep;
-pub use options::{Options, Target};
+pub use options::Options;
+pub use partition_counts::probe_kafka;
 pub use records::RecordFormat;
 pub use report::Report;
-use setup::Config;
 pub use setup::{Mode, Setup};
 pub use source::{Delivery, Source, WantedMode};
 pub use turn::{Observer, Published, Turn, TurnError};

@@ -8,8 +8,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use events::internal::NOT_AUTHORIZED;
-use messaging::{ProducerFailure, RefusedReason, SendOutcome};
+use messaging::{
+    producer::{ProducerFailure, RefusedReason, SendOutcome},
+    send_failure::NOT_AUTHORIZED,
+};
 use opentelemetry::{
     KeyValue,
     metrics::{BoundCounter, BoundHistogram, Counter, Histogram},
@@ -19,6 +21,7 @@ use telemetry::{catalogue, metrics, spans};
 use time::OffsetDateTime;
 
 use crate::{
+    Setup,
     state_log::StateLog,
     turn::{Turn, TurnError},
 };
@@ -53,14 +56,14 @@ pub(crate) struct BatchMetrics {
 }
 
 impl BatchMetrics {
-    pub(crate) fn new(setup: &crate::Config) -> Self {
+    pub(crate) fn new(setup: &Setup) -> Self {
         let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
         // All outboxes that match one schema pattern share their histograms. This limits the number of time series,
         // because each histogram has up to 19.
         let histogram_label = &[KeyValue::new("source", setup.configured_name.clone())];
         Self {
-            sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),
+            sender: spans::Sender::new(&setup.client_id(), setup.kafka.first_broker()),
             published: PUBLISHED.bind(label),
             unannounced_rows: Arc::clone(&setup.unannounced_rows),
             log: Arc::clone(&setup.log),
@@ -96,6 +99,7 @@ impl BatchMetrics {
             };
             let send = spans::Send {
                 message,
+                event_type: row.event_type,
                 created: &row.headers,
                 sender: &self.sender,
                 waited: Some((
@@ -104,7 +108,7 @@ impl BatchMetrics {
                 )),
                 error: ack.is_none().then(|| unsent_reason(position, rows, outcome)),
             };
-            telemetry::internal::record_send(&send, row.event_type, started);
+            spans::record_send(&send, started);
         }
     }
 

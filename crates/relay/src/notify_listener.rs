@@ -3,7 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use outbox::{SessionOptions, Wake};
-use telemetry::internal::Repeats;
+use telemetry::Repeats;
 
 /// The wait before reconnecting. Polling still finds new rows in the meantime.
 const RECONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -11,7 +11,7 @@ const RECONNECT_WAIT: Duration = Duration::from_secs(1);
 pub(crate) async fn listen(source: &str, options: SessionOptions, wake: &Wake) -> Infallible {
     let errors = Repeats::default();
     loop {
-        if let Err(error) = outbox::listen(&options, wake).await {
+        if let Err(error) = outbox::wake::listen(&options, wake).await {
             let error = telemetry::chain(&error);
             if let Some(times) = errors.count(&error) {
                 tracing::warn!(source, error, times, "failed to listen for wake-up notifications; retrying");

@@ -1,19 +1,18 @@
 //! The relay's settings and their validation.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use messaging::KafkaOptions;
 use outbox::SessionOptions;
 use serde::Deserialize;
 
-use crate::{Error, Source};
+use crate::{Error, RecordFormat, Source, shared::OTHER_CONNECTIONS};
 
 /// The time that a worker may need to mark a sent batch as published and to commit.
 const MARGIN_MS: u64 = 5_000;
 
-/// Batch sizes and timeouts, shared by all outboxes of a publisher. outbox-publisher has the same defaults.
+/// Batch sizes, limits and timeouts. outbox-publisher reads them from its table `[relay]`, with the same defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Options {
     /// The maximum number of rows in one batch. With 4,000 or more, a backlog for many partitions is sent in batches of
     /// up to 16,000 rows.
@@ -28,6 +27,9 @@ pub struct Options {
     pub poll_min_ms: u64,
     /// The longest wait between two polls of an empty outbox.
     pub poll_max_ms: u64,
+    /// The maximum number of connections to one database. Four of them are reserved for work other than publishing. CDC
+    /// and exactly-once delivery open their own connections, which do not count towards this limit.
+    pub max_connections: usize,
     /// How long Kafka may take to acknowledge a batch. After a timeout, the next batch has half as many rows and twice
     /// as much time, up to `send_deadline_cap_ms`.
     pub send_deadline_ms: u64,
@@ -46,6 +48,9 @@ pub struct Options {
     pub unknown_topic_grace_ms: u64,
     /// Whether a parked row blocks the later rows of its aggregate. If false, they overtake it.
     pub parked_aggregates_wait: bool,
+    /// The Kafka record headers to write.
+    #[serde(rename = "cloudevents", deserialize_with = "RecordFormat::from_flag")]
+    pub format: RecordFormat,
 }
 
 impl Default for Options {
@@ -56,6 +61,7 @@ impl Default for Options {
             gather_ms: 3,
             poll_min_ms: 2,
             poll_max_ms: 50,
+            max_connections: 20,
             send_deadline_ms: 5_000,
             send_deadline_cap_ms: 20_000,
             idle_in_transaction_timeout_ms: 30_000,
@@ -63,6 +69,7 @@ impl Default for Options {
             connect_timeout_ms: 5_000,
             unknown_topic_grace_ms: 600_000,
             parked_aggregates_wait: true,
+            format: RecordFormat::Brew,
         }
     }
 }
@@ -82,6 +89,7 @@ impl Options {
             (self.max_shards >= 1 && self.max_shards <= 64, "max_shards must be 1 to 64"),
             (self.poll_min_ms >= 1, "poll_min_ms must be at least 1"),
             (self.poll_min_ms <= self.poll_max_ms, "poll_min_ms must not exceed poll_max_ms"),
+            (self.max_connections > OTHER_CONNECTIONS, "max_connections must be at least 5"),
             (self.send_deadline_ms >= 1, "send_deadline_ms must be at least 1"),
             (
                 self.send_deadline_ms <= self.send_deadline_cap_ms,
@@ -122,7 +130,8 @@ impl Options {
     }
 
     /// Returns the options for a session that bypasses the pooler.
-    pub(crate) fn direct_session(&self, source: &Source) -> SessionOptions {
+    #[must_use]
+    pub fn direct_session(&self, source: &Source) -> SessionOptions {
         SessionOptions { url: source.direct_url.clone(), pooled: false, ..self.session(source) }
     }
 
@@ -148,40 +157,6 @@ pub(crate) fn check_rules(rules: &[(bool, &str)]) -> Result<(), Error> {
     let broken: Vec<String> =
         rules.iter().filter(|(holds, _)| !holds).map(|(_, rule)| (*rule).to_owned()).collect();
     if broken.is_empty() { Ok(()) } else { Err(Error::Options(broken)) }
-}
-
-/// The Kafka cluster to publish to.
-#[derive(Debug, Clone)]
-pub struct Target {
-    /// The Kafka client settings.
-    pub kafka: KafkaOptions,
-    /// The expected partition count of each listed topic. Nothing is published while a topic's actual count differs.
-    pub declared: BTreeMap<String, usize>,
-}
-
-impl Target {
-    /// Checks once that a broker is reachable, and that the topics have their declared partition counts.
-    ///
-    /// # Errors
-    /// Returns an error if no broker responds within `timeout`, or if a partition count differs from the declared one.
-    pub async fn probe(&self, timeout: Duration) -> Result<(), messaging::Error> {
-        let found = messaging::admin::topics(&self.kafka, timeout).await?;
-        self.check(|topic| found.get(topic).copied())
-    }
-
-    /// Fails if a topic's actual partition count, which `partitions` returns, differs from its declared count. A
-    /// different count would move aggregates to other partitions and break their order.
-    pub(crate) fn check(&self, partitions: impl Fn(&str) -> Option<usize>) -> Result<(), messaging::Error> {
-        for (topic, declared) in &self.declared {
-            if let Some(found) = partitions(topic)
-                && found != *declared
-            {
-                let (topic, declared) = (topic.clone(), *declared);
-                return Err(messaging::Error::PartitionCount { topic, found, declared });
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

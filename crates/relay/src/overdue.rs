@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use opentelemetry::KeyValue;
 use outbox::{
     SessionOptions,
-    internal::{Overdue, overdue_partitions, store_overdue},
+    maintenance::{Overdue, overdue_partitions, store_overdue},
 };
 use telemetry::{catalogue, metrics};
 use tokio::{

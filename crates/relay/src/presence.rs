@@ -3,10 +3,10 @@
 
 use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use outbox::shared::{announce_replica, withdraw_replica};
+use outbox::replicas::{announce_replica, withdraw_replica};
 use uuid::Uuid;
 
-use crate::Config;
+use crate::Setup;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -17,14 +17,14 @@ pub(crate) fn replica_name() -> String {
 }
 
 /// Registers this replica until `work` has finished. A failure to update the list does not affect `work`.
-pub(crate) async fn registered<T>(setup: &Config, work: impl Future<Output = T>) -> T {
+pub(crate) async fn registered<T>(setup: &Setup, work: impl Future<Output = T>) -> T {
     let id = Uuid::new_v4();
     let result = tokio::select! {
         result = work => result,
         never = announce(setup, id) => match never {},
     };
     let withdraw = async {
-        let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
+        let borrowed = setup.database.checks.client(&setup.direct_session()).await?;
         withdraw_replica(&borrowed.client, id).await.map(|()| borrowed.give_back())
     };
     // A row that is left behind stops counting as alive after ten seconds.
@@ -32,8 +32,8 @@ pub(crate) async fn registered<T>(setup: &Config, work: impl Future<Output = T>)
     result
 }
 
-async fn announce(setup: &Config, id: Uuid) -> Infallible {
-    let (session, name) = (setup.options.direct_session(&setup.source), replica_name());
+async fn announce(setup: &Setup, id: Uuid) -> Infallible {
+    let (session, name) = (setup.direct_session(), replica_name());
     loop {
         let announced = async {
             let mut borrowed = setup.database.checks.client(&session).await?;

@@ -4,6 +4,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use events::header;
 use messaging::{Headers, Record};
 use outbox::PendingRow;
+use serde::{Deserialize, Deserializer};
 use time::format_description::well_known::Rfc3339;
 
 /// The SQL function `outbox_append_bytes` adds this key to a row's `headers`, to show that the payload is binary.
@@ -33,18 +34,10 @@ pub enum RecordFormat {
     CloudEvents,
 }
 
-/// Converts between a format and the setting `relay.cloudevents`.
-pub(crate) mod as_flag {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    use super::RecordFormat;
-
-    pub(crate) fn serialize<S: Serializer>(format: &RecordFormat, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_bool(*format == RecordFormat::CloudEvents)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<RecordFormat, D::Error> {
-        Ok(if bool::deserialize(from)? { RecordFormat::CloudEvents } else { RecordFormat::Brew })
+impl RecordFormat {
+    /// Reads the setting `relay.cloudevents`.
+    pub(crate) fn from_flag<'de, D: Deserializer<'de>>(flag: D) -> Result<Self, D::Error> {
+        Ok(if bool::deserialize(flag)? { Self::CloudEvents } else { Self::Brew })
     }
 }
 
@@ -110,10 +103,12 @@ fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>, format: R
         .filter(|(name, value)| !value.is_empty() && !row.headers.contains_key(*name))
         .fold(headers, |headers, (name, value)| headers.with(name, value));
     let further = row.headers.iter().filter(|(name, _)| !RESERVED.contains(&name.as_str()));
+    let headers = further.fold(headers, |headers, (name, value)| headers.with(name, value));
+
+    let is_tombstone = binary.is_some_and(|binary| binary.bytes.is_none())
+        || (payload.is_empty() && row.headers.contains_key(header::TOMBSTONE));
     Record {
-        topic: row.topic,
-        key: row.aggregate_id.as_bytes(),
-        payload,
-        headers: further.fold(headers, |headers, (name, value)| headers.with(name, value)),
+        has_null_value: is_tombstone,
+        ..Record::new(row.topic, row.aggregate_id.as_bytes(), payload, headers)
     }
 }

@@ -1,17 +1,17 @@
-//! Searches for pending rows that the workers have missed. Workers start to fetch at an id called the watermark, so they
-//! never find a pending row with a lower id. This module requeues such rows, so that they are published.
+//! Searches for pending rows that the workers have missed. Workers start to fetch at an id called the watermark, so
+//! they never find a pending row with a lower id. This module requeues such rows, so that they are published.
 
 use std::{convert::Infallible, time::Duration};
 
-use crate::Config;
+use crate::Setup;
 
 /// The interval between searches for pending rows below the watermark. Postgres stores the time of the last search, so
 /// only one replica searches per interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Periodically requeues the pending rows below the watermark.
-pub(crate) async fn scan_for_late_rows(setup: &Config) -> Infallible {
-    let (source, session) = (&setup.source.name, setup.options.direct_session(&setup.source));
+pub(crate) async fn run(setup: &Setup) -> Infallible {
+    let (source, session) = (&setup.source.name, setup.direct_session());
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
     loop {
         let found = async {

@@ -1,14 +1,14 @@
 //! A deliberately incorrect publisher, which tests use to prove that `brewctl verify` detects its bugs. Only test
 //! builds can enable it.
 
-use messaging::{Ack, Producer, SendOutcome};
+use messaging::producer::{Ack, Producer, SendOutcome};
 use outbox::{Claim, PendingRow, SHARDS, Session};
 use runtime::seeded::{Bug, seeded};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::{
-    Config, Report, TurnError,
+    Report, Setup, TurnError,
     publish::{Batch, Choice, Strategy, Worker},
 };
 
@@ -18,14 +18,14 @@ pub(crate) fn any_armed() -> bool {
         .any(seeded)
 }
 
-pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     Worker::new(setup.clone(), Buggy).run(stop.clone()).await
 }
 
 struct Buggy;
 
 impl Strategy for Buggy {
-    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         Session::connect(&setup.options.session(&setup.source)).await
     }
 

@@ -1,16 +1,17 @@
-//! The input and the result of a relay run.
+//! Everything that the relay of one outbox runs on.
 
 use std::{
     sync::{Arc, atomic::AtomicI64},
     time::Duration,
 };
 
-use outbox::Wake;
+use messaging::KafkaOptions;
+use outbox::{SessionOptions, Wake};
 use runtime::Health;
 use tokio::sync::watch;
 
 use crate::{
-    Observer, Options, SharedOptions, Source, Target,
+    Observer, Options, Source, UpkeepOptions,
     connector::Connector,
     shared::{Database, schema_of},
     state_log::StateLog,
@@ -26,15 +27,17 @@ pub enum Mode {
     UntilDrained,
 }
 
-/// Everything needed to publish one outbox.
+/// Everything needed to publish one outbox. Create it with [`Setup::new`], and then change its fields.
 #[derive(Clone)]
 pub struct Setup {
     /// The outbox to publish.
     pub source: Source,
     /// The Kafka cluster to publish to.
-    pub target: Target,
+    pub kafka: KafkaOptions,
     /// Batch sizes and timeouts.
     pub options: Options,
+    /// Partition maintenance, which runs only in [`Mode::Forever`].
+    pub upkeep: UpkeepOptions,
     /// Whether the relay runs until shutdown, or stops once the outbox is drained.
     pub mode: Mode,
     /// The relay reports here whether it is ready.
@@ -43,20 +46,10 @@ pub struct Setup {
     pub observer: Option<Observer>,
     /// Lets a writer wake the relay after a commit, so that the relay does not wait for its next poll.
     pub wake: Wake,
-}
+    /// The connector whose slot is read, in connector mode.
+    pub connector: Option<Arc<Connector>>,
 
-/// The configuration of one running outbox. A new setting goes into [`SharedOptions`].
-#[derive(Clone)]
-pub(crate) struct Config {
-    pub(crate) source: Source,
-    pub(crate) target: Target,
-    pub(crate) options: Options,
-    pub(crate) mode: Mode,
-    pub(crate) health: Health,
-    pub(crate) observer: Option<Observer>,
-    pub(crate) wake: Wake,
-    pub(crate) shared: Arc<SharedOptions>,
-    pub(crate) connector: Option<Arc<Connector>>,
+    // The remaining fields are the state of a running relay.
     pub(crate) database: Arc<Database>,
     /// The schema that is specified in `source.url`.
     pub(crate) schema: Option<String>,
@@ -73,10 +66,23 @@ pub(crate) struct Config {
     pub(crate) log: Arc<StateLog>,
 }
 
-impl Config {
-    pub(crate) fn new(setup: Setup, shared: &SharedOptions, database: Arc<Database>) -> Self {
-        let Setup { source, target, options, mode, health, observer, wake } = setup;
+impl Setup {
+    /// Creates the setup of a relay that runs until shutdown, with the default settings.
+    #[must_use]
+    pub fn new(source: Source, kafka: KafkaOptions) -> Self {
+        let database = Arc::new(Database::new(&source.name, false, 1));
+        Self::in_database(source, kafka, database)
+    }
+
+    fn in_database(source: Source, kafka: KafkaOptions, database: Arc<Database>) -> Self {
         Self {
+            options: Options::default(),
+            upkeep: UpkeepOptions::default(),
+            mode: Mode::Forever,
+            health: Health::default(),
+            observer: None,
+            wake: Wake::default(),
+            connector: None,
             schema: schema_of(&source.url),
             configured_name: source.name.clone(),
             moment: fastrand::f64(),
@@ -84,31 +90,19 @@ impl Config {
             kafka_problem: watch::Sender::default(),
             suspects: Suspects::default(),
             log: Arc::new(StateLog::new(&source.name)),
-            connector: shared.connectors.get(&source.name).cloned(),
-            shared: Arc::new(shared.clone()),
             source,
-            target,
-            options,
-            mode,
-            health,
-            observer,
-            wake,
+            kafka,
             database,
         }
     }
 
-    /// Derives the setup of one tenant. A tenant is an outbox whose schema matches this setup's schema pattern.
-    pub(crate) fn for_tenant(&self, source: Source) -> Self {
-        Self {
-            schema: schema_of(&source.url),
-            moment: fastrand::f64(),
-            unannounced_rows: Arc::default(),
-            kafka_problem: watch::Sender::default(),
-            suspects: Suspects::default(),
-            log: Arc::new(StateLog::new(&source.name)),
-            source,
-            ..self.clone()
-        }
+    /// Returns these settings with a new state for `source`. That is this setup's own source, or one of its tenants. A
+    /// tenant is an outbox whose schema matches the source's schema pattern.
+    pub(crate) fn for_outbox(&self, source: Source, database: &Arc<Database>) -> Self {
+        let Self { kafka, options, upkeep, mode, health, observer, wake, connector, .. } = self.clone();
+        let configured_name = self.source.name.clone();
+        let new = Self::in_database(source, kafka, Arc::clone(database));
+        Self { options, upkeep, mode, health, observer, wake, connector, configured_name, ..new }
     }
 
     /// Adds this outbox to its database's count of outboxes, and reports the outbox as not ready until its relay has
@@ -121,6 +115,11 @@ impl Config {
     /// The wait before periodic work is repeated: `interval`, or longer if the database has many outboxes.
     pub(crate) fn round_wait(&self, interval: Duration) -> Duration {
         self.database.round_wait(self.moment, interval)
+    }
+
+    /// Returns the options for a session that bypasses the pooler.
+    pub(crate) fn direct_session(&self) -> SessionOptions {
+        self.options.direct_session(&self.source)
     }
 
     pub(crate) fn client_id(&self) -> String {

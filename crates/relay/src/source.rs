@@ -29,11 +29,11 @@ pub enum WantedMode {
 }
 
 impl WantedMode {
-    pub(crate) fn wanted(self) -> Option<outbox::Mode> {
+    pub(crate) fn wanted(self) -> Option<outbox::cdc::Mode> {
         match self {
             Self::AsSet => None,
-            Self::Polling => Some(outbox::Mode::Polling),
-            Self::Cdc => Some(outbox::Mode::Cdc),
+            Self::Polling => Some(outbox::cdc::Mode::Polling),
+            Self::Cdc => Some(outbox::cdc::Mode::Cdc),
         }
     }
 }
@@ -101,7 +101,6 @@ impl Source {
     ///
     /// # Errors
     /// Returns an error if a URL cannot be parsed.
-    #[doc(hidden)]
     pub fn tenant(&self, schema: &str) -> Result<Self, ConnectionStringError> {
         Ok(Self {
             name: format!("{}/{schema}", self.name),

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use telemetry::internal::Repeats;
+use telemetry::Repeats;
 
 pub(crate) struct StateLog {
     source: String,

@@ -7,17 +7,17 @@ use std::{convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
 use outbox::{
-    internal::timers::{self, Outlook},
     shared::Sequence,
+    timers::{self, Outlook},
 };
-use telemetry::{catalogue, internal::Repeats, metrics};
+use telemetry::{Repeats, catalogue, metrics};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
 };
 use tokio_postgres::error::SqlState;
 
-use crate::Config;
+use crate::Setup;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timers that are due within this time share a transaction.
@@ -27,7 +27,7 @@ const MIN_WAIT_UNUSED: Duration = Duration::from_secs(2);
 /// An outbox counts as using timers for this long after it last had one.
 const IN_USE_FOR: Duration = Duration::from_secs(3600);
 
-pub(crate) async fn run(setup: &Config) -> Infallible {
+pub(crate) async fn run(setup: &Setup) -> Infallible {
     let late_timer = Notify::new();
     tokio::select! {
         never = fire_on_time(setup, &late_timer) => never,
@@ -35,7 +35,7 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
     }
 }
 
-async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
+async fn fire_on_time(setup: &Setup, late_timer: &Notify) -> Infallible {
     let mut in_use_until = Instant::now();
     let mut changed_at: Option<Instant> = None;
     let mut last_sequence: Option<Sequence> = None;
@@ -70,7 +70,7 @@ async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
         last_sequence = Some(outlook.sequence);
 
         let min_wait = if now < in_use_until { MIN_WAIT } else { MIN_WAIT_UNUSED };
-        // The sequence is unknown if the timers' table is missing or not granted.
+        // The sequence is unknown if the timers' table is not granted.
         if round <= min_wait || outlook.sequence == Sequence::default() {
             sleep(round).await;
             continue;
@@ -88,7 +88,7 @@ async fn fire_on_time(setup: &Config, late_timer: &Notify) -> Infallible {
 
 /// Fires the timers of busy aggregates. Postgres hands a lock straight to the next waiting writer, so the mover has to
 /// join that queue.
-async fn fire_late(setup: &Config, late_timer: &Notify) -> Infallible {
+async fn fire_late(setup: &Setup, late_timer: &Notify) -> Infallible {
     let errors = Repeats::default();
     loop {
         late_timer.notified().await;
@@ -100,8 +100,8 @@ async fn fire_late(setup: &Config, late_timer: &Notify) -> Infallible {
     }
 }
 
-async fn queue_for_locks(setup: &Config) -> Result<(), outbox::Error> {
-    let session = setup.options.direct_session(&setup.source);
+async fn queue_for_locks(setup: &Setup) -> Result<(), outbox::Error> {
+    let session = setup.direct_session();
     let limit = setup.options.iteration_timeout();
     loop {
         let borrowed = setup.database.checks.client(&session).await?;
@@ -128,7 +128,7 @@ async fn queue_for_locks(setup: &Config) -> Result<(), outbox::Error> {
 
 /// Fires the timers that are due now, for a relay that exits once the outbox is drained. Returns false after an error,
 /// when it is time for another attempt.
-pub(crate) async fn run_once(setup: &Config, errors: &Repeats) -> bool {
+pub(crate) async fn run_once(setup: &Setup, errors: &Repeats) -> bool {
     let Err(error) = Box::pin(fire_all(setup, &mut false)).await else {
         setup.health.forget(&health_part(setup));
         return true;
@@ -138,8 +138,8 @@ pub(crate) async fn run_once(setup: &Config, errors: &Repeats) -> bool {
     false
 }
 
-async fn fire_all(setup: &Config, has_fired: &mut bool) -> Result<Outlook, outbox::Error> {
-    let session = setup.options.direct_session(&setup.source);
+async fn fire_all(setup: &Setup, has_fired: &mut bool) -> Result<Outlook, outbox::Error> {
+    let session = setup.direct_session();
     let limit = setup.options.iteration_timeout();
     loop {
         // Each transaction borrows the connection again, so that the database's other outboxes get their turns.
@@ -161,7 +161,7 @@ async fn fire_all(setup: &Config, has_fired: &mut bool) -> Result<Outlook, outbo
 }
 
 /// The workers already report an outage or a locked outbox in the readiness check.
-fn report(setup: &Config, error: &outbox::Error, errors: &Repeats) {
+fn report(setup: &Setup, error: &outbox::Error, errors: &Repeats) {
     let text = database::reason(error).to_string();
     if matches!(error, outbox::Error::Session(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
     {
@@ -173,16 +173,16 @@ fn report(setup: &Config, error: &outbox::Error, errors: &Repeats) {
 }
 
 /// Called when an outbox no longer exists.
-pub(crate) fn clear(setup: &Config) {
+pub(crate) fn clear(setup: &Setup) {
     setup.health.forget(&health_part(setup));
     record_lateness(setup, Duration::ZERO);
 }
 
-fn record_lateness(setup: &Config, lateness: Duration) {
+fn record_lateness(setup: &Setup, lateness: Duration) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
     metrics::gauge(&catalogue::OUTBOX_TIMER_LATENESS).record(lateness.as_secs_f64(), &label);
 }
 
-fn health_part(setup: &Config) -> String {
+fn health_part(setup: &Setup) -> String {
     format!("timers of {}", setup.source.name)
 }

@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use events::internal::KafkaError;
+use messaging::send_failure::KafkaError;
 
-use crate::{Config, Report, Turn, TurnError, metrics};
+use crate::{Report, Setup, Turn, TurnError, metrics};
 
 /// A replica that keeps a lane for this long after a takeover is publishing it.
 const TAKEOVER_TRIAL: Duration = Duration::from_mins(1);
@@ -16,7 +16,7 @@ const TAKEOVER_TRIAL: Duration = Duration::from_mins(1);
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tracker<'a> {
-    setup: &'a Config,
+    setup: &'a Setup,
     pub(crate) report: Report,
     delays: ExponentialBackoff,
     has_failed: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Tracker<'a> {
 }
 
 impl<'a> Tracker<'a> {
-    pub(crate) fn new(setup: &'a Config) -> Self {
+    pub(crate) fn new(setup: &'a Setup) -> Self {
         Self {
             setup,
             report: Report::default(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use messaging::{Ack, ProducerFailure};
+use messaging::producer::{Ack, ProducerFailure};
 
 /// A callback that the relay calls for each acknowledged record, before it marks the record's row as published.
 pub type Observer = Arc<dyn Fn(&Published<'_>) + Send + Sync>;

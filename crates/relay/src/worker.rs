@@ -1,13 +1,6 @@
 //! Lets a test drive the publish loop step by step.
 
-use std::sync::Arc;
-
-use runtime::Health;
-
-use crate::{
-    Config, Mode, Observer, Options, Setup, SharedOptions, Source, Target, Turn, TurnError, Wake,
-    polling::Polling, publish, shared::Database,
-};
+use crate::{Setup, Turn, TurnError, polling::Polling, publish};
 
 /// A polling worker that the caller drives one iteration at a time.
 pub struct Worker(publish::Worker<Polling>);
@@ -15,11 +8,7 @@ pub struct Worker(publish::Worker<Polling>);
 impl Worker {
     /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
     #[must_use]
-    pub fn new(source: Source, target: Target, options: Options, observer: Option<Observer>) -> Self {
-        let database = Arc::new(Database::new(&source.name, false, 1));
-        let (mode, health, wake) = (Mode::Forever, Health::default(), Wake::default());
-        let setup = Setup { source, target, options, observer, mode, health, wake };
-        let setup = Config::new(setup, &SharedOptions::default(), database);
+    pub fn new(setup: Setup) -> Self {
         let strategy = Polling::single(&setup);
         Self(publish::Worker::new(setup, strategy))
     }

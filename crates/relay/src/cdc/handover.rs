@@ -1,14 +1,14 @@
 //! Decides the publish mode, and reassigns the shards from CDC to polling when the outbox leaves CDC mode.
 
-use outbox::{Leader, Mode as PublishMode};
+use outbox::cdc::{Leader, Mode as PublishMode};
 
-use crate::{Config, Mode};
+use crate::{Mode, Setup};
 
 /// Returns the outbox's publish mode. Falls back to polling if the relay's Postgres role cannot read the WAL. Before it
 /// returns `PublishMode::Polling`, this function reassigns the shards from CDC to polling, and drops the replication
 /// slot. Returns `None` if the outbox is set to polling but another replica is still reading the WAL.
-pub(crate) async fn effective_mode(setup: &Config) -> Result<Option<PublishMode>, outbox::Error> {
-    let mut leader = Leader::connect(&setup.options.direct_session(&setup.source)).await?;
+pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>, outbox::Error> {
+    let mut leader = Leader::connect(&setup.direct_session()).await?;
     let (mode, cdc_error) = leader.effective_mode().await?;
     if mode == PublishMode::Cdc {
         return Ok(Some(PublishMode::Cdc));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use outbox::{Mark, Marks};
+use outbox::cdc::{Mark, Marks};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,

@@ -24,16 +24,21 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use messaging::{Avoided, Producer};
-use outbox::{Batch, Change, Changes, Leader, Mark, Marks, PendingRow, StartedStream, StreamStart};
+use messaging::producer::{Avoided, Producer};
+use outbox::{
+    PendingRow,
+    cdc::{Change, Changes, Leader, Mark, Marks, StartedStream, StreamStart},
+    wal::WalBatch,
+};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Mode, Options, Report, TurnError,
+    Mode, Options, Report, Setup, TurnError,
     gauges::StreamGauges,
     late_copies::Unconfirmed,
     metrics::BatchMetrics,
+    partition_counts,
     publish::{self, Worker, refresh_unknown_topics},
     records::Decoded,
     tracker::Tracker,
@@ -74,11 +79,11 @@ enum Exit {
 
 /// Publishes from the WAL until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the outbox is
 /// drained.
-pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     let options = Options { max_shards: 64, ..setup.options.clone() };
     let mut stream = Stream {
         setup,
-        sweeper: Worker::new(Config { options, ..setup.clone() }, Sweep),
+        sweeper: Worker::new(Setup { options, ..setup.clone() }, Sweep),
         gauges: StreamGauges::new(&setup.source.name),
         leader: None,
         avoided: Avoided::default(),
@@ -112,7 +117,7 @@ pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Report {
 }
 
 struct Stream<'s> {
-    setup: &'s Config,
+    setup: &'s Setup,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
     /// While this replica stands by, it keeps this Postgres connection open for its next attempt to take the leader
@@ -170,7 +175,7 @@ impl Stream<'_> {
     async fn try_lead(&mut self, stop: &CancellationToken) -> Result<Exit, TurnError> {
         let mut leader = match self.leader.take() {
             Some(leader) => leader,
-            None => Leader::connect(&self.setup.options.direct_session(&self.setup.source)).await?,
+            None => Leader::connect(&self.setup.direct_session()).await?,
         };
         if !leader.try_acquire().await? {
             self.setup.health.ready(self.setup.health_part());
@@ -233,10 +238,10 @@ impl Stream<'_> {
     }
 
     async fn open(&self, started: StartedStream) -> Result<StreamState, TurnError> {
-        let Config { source, target, options, .. } = self.setup;
+        let Setup { source, kafka, options, .. } = self.setup;
         let mut producer =
-            Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
-        target.check(|topic| producer.partitions(topic))?;
+            Producer::connect(kafka, &self.setup.client_id(), options.connect_timeout()).await?;
+        partition_counts::check(kafka, |topic| producer.partitions(topic))?;
         producer.avoid(self.avoided.clone());
         let StartedStream { changes, swept, epochs, .. } = started;
         let received_lsn = changes.confirmed();
@@ -309,9 +314,9 @@ impl Stream<'_> {
         &mut self,
         leader: &Leader,
         state: &mut StreamState,
-        batch: Batch,
+        batch: WalBatch<Change>,
     ) -> Result<bool, TurnError> {
-        let Batch { mut rows, upto, committed_at } = batch;
+        let WalBatch { mut rows, upto, committed_at } = batch;
         state.last_batch_rows = rows.len();
         if !rows.is_empty() && state.received_lsn < state.swept_lsn {
             let settled = leader.settled(&rows).await?;
@@ -352,8 +357,8 @@ impl Stream<'_> {
     }
 
     async fn send(&mut self, state: &mut StreamState, changes: &[Change]) -> Result<(), TurnError> {
-        let Config { options, target, shared, .. } = self.setup;
-        target.check(|topic| state.producer.partitions(topic))?;
+        let Setup { options, kafka, .. } = self.setup;
+        partition_counts::check(kafka, |topic| state.producer.partitions(topic))?;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);
         state.last_batch = Unconfirmed::new(self.setup, &rows);
@@ -363,7 +368,7 @@ impl Stream<'_> {
         let StreamState { producer, changes: stream, .. } = state;
         // Keep reading the WAL during the send. This makes the next batch larger, and larger batches cost less per row.
         let outcome = tokio::select! {
-            outcome = producer.send(decoded.records(shared.format), deadline) => outcome,
+            outcome = producer.send(decoded.records(options.format), deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},
         };
         refresh_unknown_topics(producer, &outcome, &mut state.topics_refreshed_at, options.connect_timeout())

@@ -3,13 +3,13 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use outbox::{Leader, Session};
+use outbox::{Session, cdc::Leader};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{CHECK_INTERVAL, Exit, Stream, StreamState};
 use crate::{
-    Config, Mode, Turn, TurnError,
+    Mode, Setup, Turn, TurnError,
     publish::{Choice, Strategy},
 };
 
@@ -29,7 +29,7 @@ const RETRY_STREAM: Duration = Duration::from_secs(5);
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
-    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         Ok(Session::connect(&setup.options.session(&setup.source)).await?.of_stream())
     }
 
@@ -47,7 +47,7 @@ impl Stream<'_> {
         cause: TurnError,
         stop: &CancellationToken,
     ) -> Result<Exit, TurnError> {
-        let Config { source, health, options, mode, .. } = self.setup;
+        let Setup { source, health, options, mode, .. } = self.setup;
         if leader.take_shards().await.is_err() {
             return Err(cause);
         }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt::Debug, panic::RefUnwindSafe};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use messaging::{Headers, Record, internal::Exact};
-use outbox::{PendingRow, internal::connector::SourceRow};
+use messaging::{Headers, Record};
+use outbox::{PendingRow, connector::SourceRow};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use uuid::Uuid;
@@ -33,7 +33,7 @@ pub struct Event {
     pub record: Result<RawRecord, String>,
 }
 
-/// A Kafka record. `None` stands for null.
+/// A Kafka record. A null key or value is `None`.
 #[derive(Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "these are Kafka's own terms")]
 pub struct RawRecord {
@@ -89,20 +89,19 @@ impl RawRecord {
     /// If the key is null, `event_id` chooses the partition.
     pub(super) fn for_producer<'a>(&'a self, event_id: &'a Uuid) -> Record<'a> {
         let bytes = |data: &'a Option<Data>| data.as_ref().map(|data| data.0.as_slice());
-        let exact = Headers::from(Exact {
-            timestamp_ms: Some(self.timestamp_ms),
-            partition: None,
-            has_null_key: self.key.is_none(),
-            has_null_value: self.value.is_none(),
-        });
+        let headers = self
+            .headers
+            .iter()
+            .fold(Headers::default(), |all, one| all.with_nullable(&one.name, bytes(&one.value)));
         Record {
             topic: &self.topic,
             key: bytes(&self.key).unwrap_or(event_id.as_bytes()),
             payload: bytes(&self.value).unwrap_or_default(),
-            headers: self
-                .headers
-                .iter()
-                .fold(exact, |all, one| all.with_nullable(&one.name, bytes(&one.value))),
+            headers,
+            has_null_key: self.key.is_none(),
+            has_null_value: self.value.is_none(),
+            partition: None,
+            timestamp_ms: Some(self.timestamp_ms),
         }
     }
 }

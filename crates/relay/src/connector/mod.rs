@@ -1,10 +1,10 @@
 //! Connector mode: publishes the rows that a Debezium connector's slot delivers. `docs/design/connector.md` describes
 //! the protocol.
 //!
-//! One replica, the **leader**, runs the [`stream`]. It writes the events that it cannot send at once to the **spill**,
+//! One replica, the **leader**, runs the `stream`. It writes the events that it cannot send at once to the **spill**,
 //! which is a Brew outbox. Every replica publishes the spill with the ordinary loop.
 
-pub(crate) mod event;
+mod event;
 mod sender;
 mod source;
 pub(crate) mod spilled;
@@ -12,15 +12,16 @@ mod stream;
 
 use std::time::Duration;
 
-use outbox::internal::{
+use outbox::{
+    connection::own_schema,
     connector::{Leader, awaits_connector, take_over},
-    own_schema,
 };
-use telemetry::internal::Repeats;
+use telemetry::Repeats;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Config, Error, Mode, Report, gauges::StreamGauges, metrics, polling};
+use crate::{Error, Mode, Report, Setup, gauges::StreamGauges, metrics, polling};
+pub use event::{Data, Event, RawHeader, RawRecord, Router};
 pub use source::Connector;
 use stream::{Ended, health_part};
 
@@ -35,13 +36,13 @@ enum Takeover {
     Waiting(outbox::Error),
 }
 
-/// Waits until the connector has stopped and the spill exists.
-pub(crate) async fn await_takeover(setup: &Config, connector: &Connector) {
+/// Waits until the connector has stopped, and the spill exists with this version's schema.
+pub(crate) async fn await_takeover(setup: &Setup, connector: &Connector) -> Result<(), Error> {
     let errors = Repeats::default();
     let mut logged_step = String::new();
     loop {
         match try_takeover(setup, connector).await {
-            Ok(Takeover::Done) => return,
+            Ok(Takeover::Done) => return Ok(()),
             Ok(Takeover::Waiting(reason)) => {
                 let step = reason.to_string();
                 setup.health.not_ready(health_part(setup), &step);
@@ -50,15 +51,18 @@ pub(crate) async fn await_takeover(setup: &Config, connector: &Connector) {
                     logged_step = step;
                 }
             }
+            Err(error @ outbox::Error::Outdated) if setup.mode == Mode::UntilDrained => {
+                return Err(Error::NeedsOperator(setup.source.name.clone(), error));
+            }
             Err(error) => report_failure(setup, &error, &errors),
         }
         sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn try_takeover(setup: &Config, connector: &Connector) -> Result<Takeover, outbox::Error> {
-    let session = setup.options.direct_session(&setup.source);
-    let mut client = outbox::internal::connect_for_relay(&session).await?;
+async fn try_takeover(setup: &Setup, connector: &Connector) -> Result<Takeover, outbox::Error> {
+    let session = setup.direct_session();
+    let mut client = outbox::connection::connect_for_relay(&session).await?;
     let schema = own_schema(&client, &session.url).await?;
     let migrations = outbox::migrations(&connector.outbox_name);
 
@@ -72,7 +76,7 @@ async fn try_takeover(setup: &Config, connector: &Connector) -> Result<Takeover,
 /// Publishes the stream and the spill until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the
 /// events from before its start are published, and fails if the stream needs an operator.
 pub(crate) async fn run(
-    setup: &Config,
+    setup: &Setup,
     connector: &Connector,
     stop: &CancellationToken,
 ) -> Result<Report, Error> {
@@ -83,7 +87,7 @@ pub(crate) async fn run(
         stream_ended.cancel();
         Ok(streamed)
     };
-    let spill = Config { mode: Mode::Forever, ..setup.clone() };
+    let spill = Setup { mode: Mode::Forever, ..setup.clone() };
     let (streamed, spill_report) = tokio::try_join!(stream, polling::run(&spill, &stream_ended))?;
 
     let mut report = streamed?;
@@ -95,11 +99,11 @@ pub(crate) async fn run(
 }
 
 async fn keep_streaming(
-    setup: &Config,
+    setup: &Setup,
     connector: &Connector,
     stop: &CancellationToken,
 ) -> Result<Report, Error> {
-    let session = setup.options.direct_session(&setup.source);
+    let session = setup.direct_session();
     let gauges = StreamGauges::new(&setup.source.name);
     let mut sender = sender::Sender::new(setup);
     let errors = Repeats::default();
@@ -143,7 +147,7 @@ async fn keep_streaming(
         };
         if setup.mode == Mode::UntilDrained && Box::pin(needs_operator(&session, &error)).await {
             sender.close().await;
-            return Err(Error::Options(vec![format!("sources.{}: {error}", setup.source.name)]));
+            return Err(Error::NeedsOperator(setup.source.name.clone(), error));
         }
 
         report_failure(setup, &error, &errors);
@@ -158,11 +162,11 @@ async fn needs_operator(session: &outbox::SessionOptions, error: &outbox::Error)
         return false;
     }
 
-    let Ok(client) = outbox::internal::connect_for_relay(session).await else { return false };
-    matches!(outbox::internal::connector::status(&client).await, Ok(Some(stream)) if stream.is_stopped)
+    let Ok(client) = outbox::connection::connect_for_relay(session).await else { return false };
+    matches!(outbox::connector::status(&client).await, Ok(Some(stream)) if stream.is_stopped)
 }
 
-fn report_failure(setup: &Config, error: &outbox::Error, errors: &Repeats) {
+fn report_failure(setup: &Setup, error: &outbox::Error, errors: &Repeats) {
     let error = database::reason(error).to_string();
     if let Some(times) = errors.count(&error) {
         tracing::error!(

@@ -5,18 +5,19 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use messaging::{Avoided, Producer, RefusedReason};
+use messaging::producer::{Avoided, Producer, RefusedReason};
 use tokio::time::Instant;
 
 use super::event::Event;
 use crate::{
-    Config, Report, TurnError,
+    Report, Setup, TurnError,
     metrics::{self, BatchMetrics},
+    partition_counts,
     publish::{refresh_unknown_topics, report_acks},
 };
 
 pub(super) struct Sender<'a> {
-    setup: &'a Config,
+    setup: &'a Setup,
     producer: Option<Producer>,
     /// Kafka partitions that refused writes. They are kept here so that a replacement producer avoids them too.
     avoided: Avoided,
@@ -30,7 +31,7 @@ pub(super) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    pub(super) fn new(setup: &'a Config) -> Self {
+    pub(super) fn new(setup: &'a Setup) -> Self {
         Self {
             setup,
             producer: None,
@@ -98,20 +99,19 @@ impl<'a> Sender<'a> {
             return None;
         }
 
-        let Config { target, options, .. } = self.setup;
+        let Setup { kafka, options, .. } = self.setup;
         let connect = async {
             let producer = match kept {
                 Some(producer) => producer,
                 None => {
                     let client_id = self.setup.client_id();
-                    let mut new =
-                        Producer::connect(&target.kafka, &client_id, options.connect_timeout()).await?;
+                    let mut new = Producer::connect(kafka, &client_id, options.connect_timeout()).await?;
                     new.avoid(self.avoided.clone());
                     new
                 }
             };
             // A kept producer may have fetched the metadata again.
-            target.check(|topic| producer.partitions(topic))?;
+            partition_counts::check(kafka, |topic| producer.partitions(topic))?;
             Ok(producer)
         };
         let connected: Result<Producer, TurnError> = connect.await;

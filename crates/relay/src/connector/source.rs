@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use outbox::internal::connector::Definition;
+use messaging::admin::TopicGroup;
+use outbox::connector::Definition;
 
 use super::event::Router;
 
@@ -16,5 +17,5 @@ pub struct Connector {
     /// Maps rows to events.
     pub router: Arc<dyn Router>,
     /// The settings of new topics. Without groups, the broker decides whether it creates a missing topic.
-    pub topic_groups: Vec<messaging::internal::TopicGroup>,
+    pub topic_groups: Vec<TopicGroup>,
 }

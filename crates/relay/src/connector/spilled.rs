@@ -6,7 +6,7 @@ use messaging::{Headers, Record};
 use outbox::{
     PendingRow,
     bridge::ERROR_HEADER,
-    internal::connector::{SPILLED_HEADER, SourceRow, SpillRow},
+    connector::{SPILLED_HEADER, SourceRow, SpillRow},
 };
 
 use super::event::{Event, RawRecord, Router, UNMAPPED_TOPIC};
@@ -94,12 +94,7 @@ impl<'c> Spilled<'c> {
                 Content::Record(raw) => *record = raw.for_producer(&row.event_id),
                 // The producer refuses the first such record of an aggregate, and holds back the others.
                 Content::Unmapped => {
-                    *record = Record {
-                        topic: UNMAPPED_TOPIC,
-                        key: record.key,
-                        payload: &[],
-                        headers: Headers::default(),
-                    }
+                    *record = Record::new(UNMAPPED_TOPIC, record.key, &[], Headers::default())
                 }
                 Content::Ordinary => {}
             }

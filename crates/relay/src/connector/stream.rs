@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use outbox::{
-    Error, SlotState,
-    internal::connector::{
-        Checkpoint, Inserted, Leader, Progress, Reader, SpillRow, UNKNOWN_KEY, Unsent, Visibility, WalBatch,
-    },
+    Error,
+    cdc::SlotState,
+    connector::{Checkpoint, Inserted, Leader, Progress, Reader, SpillRow, UNKNOWN_KEY, Unsent, Visibility},
+    wal::WalBatch,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -16,7 +16,7 @@ use super::{
     sender::Sender,
     spilled,
 };
-use crate::{Config, Mode};
+use crate::{Mode, Setup};
 
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// Each row of a batch delays the next batch by this time, unless that batch is full. Small batches cost more per row,
@@ -46,7 +46,7 @@ pub(super) enum Ended {
 }
 
 pub(super) struct Stream<'a> {
-    setup: &'a Config,
+    setup: &'a Setup,
     router: &'a dyn Router,
     leader: Leader,
     reader: Reader,
@@ -77,7 +77,7 @@ pub(super) struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     pub(super) fn new(
-        setup: &'a Config,
+        setup: &'a Setup,
         router: &'a dyn Router,
         leader: Leader,
         reader: Reader,
@@ -141,8 +141,7 @@ impl<'a> Stream<'a> {
                 }
             } else if self.reopen_at.is_some_and(|time| time <= Instant::now()) {
                 self.close().await?;
-                self.reader =
-                    self.leader.open(&self.setup.options.direct_session(&self.setup.source)).await?;
+                self.reader = self.leader.open(&self.setup.direct_session()).await?;
                 self.reopen_at = None;
                 self.is_ready = false;
             }
@@ -346,6 +345,6 @@ fn remove_acked<T>(items: &mut Vec<T>, is_acked: &[bool]) {
     items.retain(|_| acks.next() != Some(&true));
 }
 
-pub(super) fn health_part(setup: &Config) -> String {
+pub(super) fn health_part(setup: &Setup) -> String {
     format!("stream of {}", setup.source.name)
 }

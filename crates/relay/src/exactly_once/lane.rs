@@ -5,13 +5,17 @@ use std::time::Duration;
 
 use events::topic::{self, PROGRESS_PARTITIONS};
 use messaging::{
-    Error as KafkaError, Headers, PartitionChunk, Partitioner, Producer, ProducerFailure, Record,
-    RefusedReason, SendOutcome, read_from,
+    Error as KafkaError, Headers, KafkaOptions, Partitioner, Record,
+    producer::{Producer, ProducerFailure, RefusedReason, SendOutcome},
+    reader::{PartitionChunk, read_from},
 };
-use outbox::{CaughtUp, LANES, Progress, Session};
+use outbox::{
+    Session,
+    lane::{CaughtUp, LANES, Progress},
+};
 use tokio::time::Instant;
 
-use crate::{Config, Target, TurnError, metrics};
+use crate::{Setup, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
@@ -34,20 +38,15 @@ impl Lane {
     /// Connects a producer with the lane's transactional id, which makes Kafka fence the previous producer. If earlier
     /// Kafka transactions published rows that are still pending, this marks those rows as published. Returns the new
     /// producer.
-    pub(crate) async fn open(
-        &mut self,
-        session: &mut Session,
-        setup: &Config,
-    ) -> Result<Producer, TurnError> {
-        let Config { target, options, .. } = setup;
+    pub(crate) async fn open(&mut self, session: &mut Session, setup: &Setup) -> Result<Producer, TurnError> {
+        let Setup { kafka, options, .. } = setup;
         let timeout = options.connect_timeout();
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);
         let id = format!("brew-relay-{source}-{}", self.number);
         let timeouts = (timeout, options.transaction_timeout());
-        let producer =
-            Producer::connect_transactional(&target.kafka, &setup.client_id(), &id, timeouts).await?;
-        match self.catch_up(session, &producer, target, offset, timeout).await {
+        let producer = Producer::connect_transactional(kafka, &setup.client_id(), &id, timeouts).await?;
+        match self.catch_up(session, &producer, kafka, offset, timeout).await {
             Ok(CaughtUp { marked, foreign, .. }) => {
                 let lane = self.number;
                 if marked > 0 {
@@ -73,7 +72,7 @@ impl Lane {
         &self,
         session: &mut Session,
         producer: &Producer,
-        target: &Target,
+        kafka: &KafkaOptions,
         mut offset: i64,
         timeout: Duration,
     ) -> Result<CaughtUp, TurnError> {
@@ -89,7 +88,7 @@ impl Lane {
         loop {
             let start = (self.partition(), offset);
             let PartitionChunk { records, more, .. } =
-                read_from(&target.kafka, &topic, start, CHUNK_BYTES, timeout).await?;
+                read_from(kafka, &topic, start, CHUNK_BYTES, timeout).await?;
             let mut sent = Vec::with_capacity(records.len());
             for record in &records {
                 sent.push(serde_json::from_slice(&record.payload).map_err(|_| TurnError::Progress {
@@ -150,8 +149,7 @@ impl Lane {
         let key = self.key(producer.partitioner());
         let value =
             serde_json::to_vec(sent).map_err(|error| ProducerFailure::Transient(error.to_string()))?;
-        let record =
-            Record { topic: &self.topic, key: key.as_bytes(), payload: &value, headers: Headers::default() };
+        let record = Record::new(&self.topic, key.as_bytes(), &value, Headers::default());
         let outcome = producer.send(vec![record], deadline).await;
         let (Some(Some(ack)), None) = (outcome.acks.first(), &outcome.failure) else {
             return Err(progress_failure(sent, &outcome));

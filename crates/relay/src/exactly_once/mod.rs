@@ -11,12 +11,15 @@
 
 mod lane;
 
-use messaging::{Producer, SendOutcome};
-use outbox::{Claim, LANES, SHARDS, Session, lane_of};
+use messaging::producer::{Producer, SendOutcome};
+use outbox::{
+    Claim, SHARDS, Session,
+    lane::{LANES, lane_of},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Error, Report, Turn, TurnError,
+    Error, Report, Setup, Turn, TurnError,
     publish::{self, Batch, Choice, Strategy, Worker},
 };
 use lane::Lane;
@@ -28,7 +31,7 @@ const PROGRESS_OVERHEAD_BYTES: usize = 500;
 
 /// Runs one worker per lane until `stop` is cancelled. In `Mode::UntilDrained`, this also returns once the outbox is
 /// drained.
-pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Result<Report, Error> {
+pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
     let worker = |number| Worker::new(setup.clone(), ExactlyOnce { lane: Lane::new(number), owned: false });
     publish::join((0..LANES).map(|number| worker(number).run(stop.clone())).collect()).await
 }
@@ -43,8 +46,8 @@ impl Strategy for ExactlyOnce {
     const EXCLUSIVE: bool = true;
 
     /// The progress record that lists a batch's events must fit into one Kafka record.
-    fn row_limit(setup: &Config) -> usize {
-        let room = setup.target.kafka.max_message_bytes.saturating_sub(PROGRESS_OVERHEAD_BYTES);
+    fn row_limit(setup: &Setup) -> usize {
+        let room = setup.kafka.max_message_bytes.saturating_sub(PROGRESS_OVERHEAD_BYTES);
         (room / PROGRESS_BYTES_PER_EVENT).max(1)
     }
 
@@ -52,9 +55,9 @@ impl Strategy for ExactlyOnce {
         Some(self.lane.number)
     }
 
-    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         self.owned = false;
-        Session::connect(&setup.options.direct_session(&setup.source)).await
+        Session::connect(&setup.direct_session()).await
     }
 
     async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error> {
@@ -69,7 +72,7 @@ impl Strategy for ExactlyOnce {
 
     async fn connect_producer(
         &mut self,
-        setup: &Config,
+        setup: &Setup,
         session: &mut Session,
     ) -> Result<Producer, TurnError> {
         self.lane.open(session, setup).await

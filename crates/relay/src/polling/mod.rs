@@ -17,7 +17,7 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Error, Report, Turn, TurnError,
+    Error, Report, Setup, Turn, TurnError,
     publish::{self, Choice, Strategy, Worker},
 };
 use replica::Replica;
@@ -40,7 +40,7 @@ const STEADY_STREAK: u32 = 3;
 
 /// Runs this replica's workers until `stop` is cancelled. In `Mode::UntilDrained`, this also returns once the outbox is
 /// drained.
-pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Result<Report, Error> {
+pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
     // Use a single worker if `batch_size` is below `BACKLOG_ROWS`. Such a small batch size is meant for observing one
     // batch at a time, as the tutorial in `docs/shop/lab.md` does.
     let count =
@@ -97,7 +97,7 @@ pub(crate) struct Polling {
 }
 
 impl Polling {
-    fn new(setup: &Config, replica: Arc<Replica>, index: usize, role: Role) -> Self {
+    fn new(setup: &Setup, replica: Arc<Replica>, index: usize, role: Role) -> Self {
         // Never stand by if `max_shards` is below 64. With that setting, the operator wants replicas to publish in
         // parallel.
         let may_stand_by = setup.source.stands_by && setup.options.max_shards >= SHARDS as usize;
@@ -134,7 +134,7 @@ impl Polling {
     }
 
     /// Creates the strategy for a replica that has a single worker.
-    pub(crate) fn single(setup: &Config) -> Self {
+    pub(crate) fn single(setup: &Setup) -> Self {
         let role = Role::Lead { call_helpers: watch::Sender::new(()) };
         Self::new(
             setup,
@@ -159,7 +159,7 @@ impl Strategy for Polling {
         true
     }
 
-    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         let mut options = setup.options.session(&setup.source);
         // Cut `idle_in_transaction_session_timeout` to a third, which gives 10 s by default, so that a frozen publisher
         // loses its shard locks sooner. A slow Kafka send does not trigger this timeout, because the worker sends

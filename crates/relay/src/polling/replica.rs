@@ -54,7 +54,7 @@ impl Replica {
             self.warned.call_once(|| {
                 tracing::warn!(
                     source = self.source,
-                    "replicas cannot share a backlog; migrate, and grant access to outbox_replicas"
+                    "replicas cannot share a backlog; grant access to outbox_replicas"
                 )
             });
             *shards = ALL_SHARDS;

@@ -6,14 +6,15 @@ use std::{
 };
 
 use messaging::{
-    Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome, admin,
-    internal::{create_missing_topics, forbids_topic_creation},
+    KafkaOptions,
+    admin::{self, create_missing_topics, forbids_topic_creation},
+    producer::{Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome},
 };
 use outbox::PendingRow;
 use tokio::time::{Instant, timeout};
 
 use super::batch_size::BatchSize;
-use crate::{Config, Options, Target, TurnError, connector::spilled::Spilled};
+use crate::{Options, Setup, TurnError, connector::spilled::Spilled, partition_counts};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// One invalid record makes the broker reject a whole request. After such a rejection, the producer sends one record
@@ -63,7 +64,7 @@ impl KafkaLink {
     /// Takes the producer for one batch. Awaits `connect` only if no producer is connected.
     pub(super) async fn take_producer(
         &mut self,
-        target: &Target,
+        kafka: &KafkaOptions,
         connect: impl Future<Output = Result<Producer, TurnError>>,
     ) -> Result<Producer, TurnError> {
         fail::fail_point!("relay-connect", |_| Err(
@@ -89,7 +90,7 @@ impl KafkaLink {
             tracing::warn!(%error, "failed to refresh topic metadata");
         }
 
-        if let Err(error) = target.check(|topic| producer.partitions(topic)) {
+        if let Err(error) = partition_counts::check(kafka, |topic| producer.partitions(topic)) {
             producer.retire().await;
             return Err(error.into());
         }
@@ -120,11 +121,11 @@ impl KafkaLink {
     /// connector mode, that setting may also be unset. The rows for those topics are sent at a later retry.
     pub(super) async fn create_unknown_topics(
         &mut self,
-        setup: &Config,
+        setup: &Setup,
         rows: &[PendingRow<'_>],
         outcome: &SendOutcome,
     ) {
-        let kafka = &setup.target.kafka;
+        let kafka = &setup.kafka;
         let connector = setup.connector.as_deref();
         if outcome.refused.is_empty() || forbids_topic_creation(kafka) {
             return;
@@ -159,7 +160,7 @@ impl KafkaLink {
     /// at most one topic per batch, and uses cached results for the others.
     pub(super) async fn denied_topics(
         &mut self,
-        target: &Target,
+        kafka: &KafkaOptions,
         rows: &[PendingRow<'_>],
         outcome: &SendOutcome,
     ) -> Vec<String> {
@@ -168,7 +169,7 @@ impl KafkaLink {
         };
         let has_rested = self.denials.values().all(|(_, checked_at)| checked_at.elapsed() > ACL_CHECK_PAUSE);
         if has_rested && let Some(topic) = unknown_topics(rows, outcome).find(is_due) {
-            let denied = admin::is_denied(&target.kafka, topic, ACL_CHECK_TIMEOUT).await.unwrap_or(false);
+            let denied = admin::is_denied(kafka, topic, ACL_CHECK_TIMEOUT).await.unwrap_or(false);
             self.denials.insert(topic.to_owned(), (denied, Instant::now()));
         }
         self.denials.retain(|_, (_, checked_at)| checked_at.elapsed() < 10 * ACL_CHECK_INTERVAL);

@@ -16,12 +16,11 @@ mod waiting;
 
 use std::time::{Duration, SystemTime};
 
-use events::internal::THROTTLED;
-use messaging::{Producer, ProducerFailure};
-use outbox::{
-    SHARDS, Session, Settlement,
-    shared::{ScanState, Sequence},
+use messaging::{
+    producer::{Producer, ProducerFailure},
+    send_failure::THROTTLED,
 };
+use outbox::{SHARDS, ScanState, Session, Settlement, shared::Sequence};
 use runtime::fault::{CrashPoint, crash_if_armed};
 use tokio::{
     task::JoinSet,
@@ -30,7 +29,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Error, Mode, Report, Turn, TurnError,
+    Error, Mode, Report, Setup, Turn, TurnError,
     late_copies::Unconfirmed,
     metrics::BatchMetrics,
     shared::{Connections, Lease},
@@ -49,7 +48,7 @@ const SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
-    setup: Config,
+    setup: Setup,
     strategy: S,
     /// The `Session` is taken out of this field during an iteration. A database error or a cancellation therefore drops
     /// the `Session`, which closes its connection.
@@ -71,7 +70,7 @@ pub(crate) struct Worker<S> {
 
 impl<S: Strategy> Worker<S> {
     /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
-    pub(crate) fn new(setup: Config, strategy: S) -> Self {
+    pub(crate) fn new(setup: Setup, strategy: S) -> Self {
         Self {
             kafka: KafkaLink::new(&setup.options, S::row_limit(&setup)),
             strategy,
@@ -95,7 +94,7 @@ impl<S: Strategy> Worker<S> {
         mut producer: Producer,
         shards: &[i16],
     ) -> Result<Turn, TurnError> {
-        let Config { source, options, .. } = &self.setup;
+        let Setup { source, options, .. } = &self.setup;
 
         // 1. Lock shards, starting after the previous claim's last shard. Lock at most `max_rows` shards, which is the
         //    batch's row limit. If send timeouts have shrunk the batch, this cap makes successive claims rotate through
@@ -127,7 +126,7 @@ impl<S: Strategy> Worker<S> {
             rows: &rows,
             skip: self.deferred.among(&rows).into_iter().chain(self.yielding.among(&rows)).collect(),
             deadline: self.kafka.deadline(),
-            format: self.setup.shared.format,
+            format: options.format,
             connector: self.setup.connector.as_deref(),
         };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
@@ -136,7 +135,7 @@ impl<S: Strategy> Worker<S> {
         let acknowledged = report_acks(&self.setup, &producer, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
         claim.keep_alive(self.kafka.create_unknown_topics(&self.setup, &rows, &outcome)).await;
-        let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.target, &rows, &outcome)).await;
+        let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.kafka, &rows, &outcome)).await;
 
         // 4. Mark the acknowledged rows, and 5. commit. After a crash before the commit, the next worker that locks
         //    these shards sends the rows again.
@@ -147,7 +146,6 @@ impl<S: Strategy> Worker<S> {
             waiting: &waiting,
             parked: &parked,
             pass_parked: !options.parked_aggregates_wait,
-            ..Settlement::default()
         };
         let settled = claim.settle(settlement).await;
         self.kafka.finish_batch(producer, &outcome, found_invalid_row).await;
@@ -188,7 +186,7 @@ impl<S: Strategy> Worker<S> {
                     };
                 // Connect to Kafka before locking shards, so that a worker that cannot reach Kafka locks nothing.
                 let connect = worker.strategy.connect_producer(&worker.setup, session);
-                let producer = worker.kafka.take_producer(&worker.setup.target, connect).await?;
+                let producer = worker.kafka.take_producer(&worker.setup.kafka, connect).await?;
                 let started = Instant::now();
                 let result = worker.publish_batch(session, producer, &shards).await;
                 worker.metrics.batch_ended(&result, started.elapsed());
@@ -348,10 +346,10 @@ impl<S: Strategy> Worker<S> {
 /// Reports throttling, and the acknowledged rows. Returns their positions in `rows`. Fault injection can crash the
 /// process here, after the acks and before the rows are marked.
 pub(crate) fn report_acks(
-    setup: &Config,
+    setup: &Setup,
     producer: &Producer,
     rows: &[outbox::PendingRow<'_>],
-    outcome: &messaging::SendOutcome,
+    outcome: &messaging::producer::SendOutcome,
 ) -> Vec<usize> {
     if producer.is_throttled() {
         setup.kafka_problem.send_replace(THROTTLED.to_owned());

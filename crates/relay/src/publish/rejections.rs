@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
-use events::internal::SendFailure;
-use messaging::{RefusedReason, SendOutcome};
+use messaging::{
+    producer::{RefusedReason, SendOutcome},
+    send_failure::SendFailure,
+};
 use outbox::PendingRow;
 use time::OffsetDateTime;
 use tokio::time::Instant;

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use messaging::{Producer, RefusedReason, SendOutcome};
+use messaging::producer::{Producer, RefusedReason, SendOutcome};
 use outbox::{Claim, PendingRow, Session};
 use tokio::time::Instant;
 
 use crate::{
-    Config, RecordFormat, Turn, TurnError,
+    RecordFormat, Setup, Turn, TurnError,
     connector::{Connector, spilled::Spilled},
     records::Decoded,
 };
@@ -60,7 +60,7 @@ pub(crate) trait Strategy {
     const BORROWS: bool = false;
 
     /// The most rows that a batch can have, whatever the settings allow.
-    fn row_limit(_setup: &Config) -> usize {
+    fn row_limit(_setup: &Setup) -> usize {
         usize::MAX
     }
 
@@ -73,7 +73,7 @@ pub(crate) trait Strategy {
         true
     }
 
-    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error>;
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error>;
 
     /// Chooses the shards to lock in this iteration. `truncated` is true if the previous iteration left pending rows
     /// behind in its shards.
@@ -81,19 +81,14 @@ pub(crate) trait Strategy {
 
     async fn connect_producer(
         &mut self,
-        setup: &Config,
+        setup: &Setup,
         _session: &mut Session,
     ) -> Result<Producer, TurnError> {
-        let Config { target, options, .. } = setup;
+        let Setup { kafka, options, .. } = setup;
         // A linger would delay every event. A backlog's larger batches make up for the requests that it would save.
         let linger = Duration::ZERO;
-        Ok(Producer::connect_with_linger(
-            &target.kafka,
-            &setup.client_id(),
-            linger,
-            options.connect_timeout(),
-        )
-        .await?)
+        Ok(Producer::connect_with_linger(kafka, &setup.client_id(), linger, options.connect_timeout())
+            .await?)
     }
 
     /// Called after the fetch, so that the strategy can see which shards were locked.

@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use messaging::Producer;
+use messaging::producer::Producer;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use database::ConnectionString;
-use messaging::Producer;
+use messaging::producer::Producer;
 use outbox::{Error, Session, SessionOptions, shared};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -112,7 +112,7 @@ impl<T: Pooled> Pool<T> {
             (unsuitable, _) => {
                 drop(unsuitable);
                 let connection = connect.await?;
-                let is_direct = self.is_shared && outbox::is_direct(connection.client()).await?;
+                let is_direct = self.is_shared && outbox::connection::is_direct(connection.client()).await?;
                 (connection, is_direct)
             }
         };
@@ -133,9 +133,8 @@ impl<T: Pooled> Pool<T> {
         self.idle().drain(..).map(|one| one.connection).collect()
     }
 
-    /// Takes an idle connection. The first choice is one that has just served `schema`, and the second is one that is
-    /// not reserved. A reserved connection is taken only if the pool has reached its size limit. The caller must hold a
-    /// permit.
+    /// Takes an idle connection. Prefers a connection that has just served `schema`, and then an unreserved connection.
+    /// A reserved connection is taken only if the pool has reached its size limit. The caller must hold a permit.
     fn take_idle(&self, schema: Option<&str>) -> Option<Idle<T>> {
         let mut idle = self.idle();
         idle.retain(|one| !one.connection.client().is_closed());
@@ -164,7 +163,7 @@ impl Pool<Client> {
             if self.is_shared {
                 shared::connect(options).await
             } else {
-                outbox::internal::connect_for_relay(options).await
+                outbox::connection::connect_for_relay(options).await
             }
         };
         let (client, lease) = self.borrow(schema_of(&options.url).as_deref(), connect).await?;

@@ -10,18 +10,14 @@ use outbox::shared::{Schemas, matching_schemas};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Config, Error, Mode, Report, driver, gauges, report::add_reports};
+use crate::{Error, Mode, Report, Setup, driver, gauges, report::add_reports};
 
 /// How often the schemas are listed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until `shutdown` is cancelled. Starts a relay when a tenant appears, and stops that relay when the tenant is
 /// removed. In [`Mode::UntilDrained`], this lists the tenants once, and returns when they are drained.
-pub(crate) async fn run(
-    setup: Config,
-    pattern: String,
-    shutdown: CancellationToken,
-) -> Result<Report, Error> {
+pub(crate) async fn run(setup: Setup, pattern: String, shutdown: CancellationToken) -> Result<Report, Error> {
     let (source, part) = (&setup.source.name, format!("schemas of {}", setup.source.name));
     let (mut relays, mut total, mut was_empty) = (JoinSet::new(), Report::default(), false);
     // A removed tenant stays in this map until its relay has stopped, so that a schema never has two relays.
@@ -61,7 +57,7 @@ pub(crate) async fn run(
             let Entry::Vacant(entry) = tenants.entry(schema.clone()) else { continue };
             match setup.source.tenant(&schema) {
                 Ok(source) => {
-                    let tenant = setup.for_tenant(source);
+                    let tenant = setup.for_outbox(source, &setup.database);
                     tenant.register();
                     let stop = entry.insert(shutdown.child_token()).clone();
                     relays.spawn(async move { (schema, publish(tenant, stop).await) });
@@ -79,18 +75,18 @@ pub(crate) async fn run(
 
 async fn next_list(
     ticks: &mut tokio::time::Interval,
-    setup: &Config,
+    setup: &Setup,
     pattern: &str,
 ) -> Result<BTreeSet<String>, outbox::Error> {
     ticks.tick().await;
-    let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
+    let borrowed = setup.database.checks.client(&setup.direct_session()).await?;
     let schemas = matching_schemas(&borrowed.client, pattern, Schemas::WithOutbox).await?;
     borrowed.give_back();
     Ok(schemas.into_iter().collect())
 }
 
 /// Publishes one tenant until `stop` is cancelled, and then clears its readiness checks and gauges.
-async fn publish(tenant: Config, stop: CancellationToken) -> Result<Report, Error> {
+async fn publish(tenant: Setup, stop: CancellationToken) -> Result<Report, Error> {
     tracing::debug!(source = tenant.source.name, "found an outbox");
     let report = driver::run_outbox(tenant.clone(), stop).await;
     tenant.database.count_outboxes(-1);

@@ -75,7 +75,7 @@ impl Watcher {
         }
         let client = match kept.take().filter(|client| !client.is_closed()) {
             Some(client) => client,
-            None => outbox::internal::connect_for_relay(options).await?,
+            None => outbox::connection::connect_for_relay(options).await?,
         };
 
         // An outbox's worker and its timers usually wait for the same change, so read that sequence once.

@@ -1,11 +1,11 @@
 //! Tests with broker errors and delays. They use the in-process broker, because a real broker cannot produce these
 //! faults on demand.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use messaging::{EmbeddedBroker, KafkaOptions, ProducerFailure, partition_of, read_all};
-use relay::{Mode, Options, Source, Target, Turn, TurnError, Worker};
-use testkit::{History, TestDatabase, history, relay_options, start_relay, until};
+use messaging::{EmbeddedBroker, KafkaOptions, Partitioner, producer::ProducerFailure, reader::read_all};
+use relay::{Mode, Options, Turn, TurnError, Worker};
+use testkit::{History, TestDatabase, history, relay_options, relay_setup, start_relay, until};
 use tokio_util::sync::CancellationToken;
 
 const TOPIC: &str = "orders";
@@ -47,9 +47,8 @@ impl Fixture {
 #[tokio::test]
 async fn relay_resends_the_unacknowledged_rows_with_a_new_producer_after_a_fatal_producer_error() {
     let fixture = Fixture::new().await;
-    let target = Target { kafka: fixture.kafka.clone(), declared: BTreeMap::new() };
     let options = Options { max_shards: 64, batch_size: 1000, ..relay_options() };
-    let mut relay = Worker::new(Source::new("test", &fixture.database.url), target, options, None);
+    let mut relay = Worker::new(relay_setup(&fixture.database.url, &fixture.kafka, options, Mode::Forever));
     fixture.append().await;
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 200 });
 
@@ -136,8 +135,9 @@ async fn with_leaderless_partition(cdc: bool) {
     fixture.broker.set_leader(TOPIC, LEADERLESS, false).unwrap();
     let shutdown = CancellationToken::new();
     let relay = start_relay(&fixture.database.url, &fixture.kafka, relay_options(), Mode::Forever, &shutdown);
-    let unaffected =
-        (0..20).filter(|n| partition_of(format!("order-{n}").as_bytes(), 6) != LEADERLESS).count() as i64;
+    let unaffected = (0..20)
+        .filter(|n| Partitioner::default().partition_of(format!("order-{n}").as_bytes(), 6) != LEADERLESS)
+        .count() as i64;
     assert!(unaffected < 20, "no aggregate maps to the leaderless partition");
     let marked = "select count(*) from outbox where published_at is not null";
     for round in 1..=3 {

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use messaging::KafkaOptions;
-use relay::{Mode, Options, Source, Target, Turn, TurnError, Worker};
-use testkit::{Proxy, TestDatabase, drain, history, relay_options, start_relay, until};
+use messaging::{KafkaOptions, send_failure::SendFailure};
+use relay::{Mode, Options, Turn, TurnError, Worker};
+use testkit::{Proxy, TestDatabase, drain, history, relay_options, relay_setup, start_relay, until};
 use tokio_util::sync::CancellationToken;
 
 fn worker(database: &TestDatabase, kafka: &KafkaOptions, declared: BTreeMap<String, usize>) -> Worker {
-    let source = Source::new("test", &database.url);
-    let target = Target { kafka: kafka.clone(), declared };
+    let kafka = KafkaOptions { topic_partitions: declared, ..kafka.clone() };
     let options = Options { connect_timeout_ms: 5_000, ..relay_options() };
-    Worker::new(source, target, options, None)
+    Worker::new(relay_setup(&database.url, &kafka, options, Mode::Forever))
 }
 
 async fn insert(database: &TestDatabase, aggregate: &str, topic: &str, count: u32) {
@@ -116,7 +115,7 @@ async fn with_one_rejected_record(replicas: usize) {
     assert_eq!(history.ids.len(), 123);
     let marked = "select count(*) from outbox where aggregate_id = 'bad' and published_at is not null";
     assert_eq!(database.number(marked).await, 3);
-    let parked = outbox::parked(&database.client().await, 0, 10).await.unwrap();
+    let parked = outbox::admin::parked(&database.client().await, 0, 10).await.unwrap();
     assert_eq!((parked.len(), parked[0].outbox_id, parked[0].aggregate_id.as_str()), (1, 4, "bad"));
 }
 
@@ -167,12 +166,12 @@ async fn redriven_oversized_row_is_published_before_later_rows_of_the_same_aggre
     let sent = history(&testkit::read(&topic).await);
     assert_eq!((sent.ids.len(), sent.repeats), (60, 0));
     let mut client = database.client().await;
-    let parked = outbox::parked(&client, 0, 10).await.unwrap();
+    let parked = outbox::admin::parked(&client, 0, 10).await.unwrap();
     assert_eq!((parked.len(), parked[0].outbox_id, parked[0].behind), (1, 1, 300));
     assert!(parked[0].reason.contains("over the limit of 5000"), "{}", parked[0].reason);
 
-    let ada = outbox::Decider { who: "ada", why: "limit raised" };
-    outbox::decide(&mut client, outbox::Action::Redrive, 1, ada, false).await.unwrap();
+    let ada = database::Decider { who: "ada", why: "limit raised" };
+    outbox::admin::decide(&mut client, outbox::admin::Action::Redrive, 1, ada, false).await.unwrap();
     drain(&database.url, &kafka).await;
     let sent = history(&testkit::read(&topic).await);
     assert_eq!((sent.ids.len(), sent.repeats, sent.out_of_order().len()), (361, 0, 0));
@@ -198,7 +197,7 @@ async fn grace_period_for_an_unknown_topic_includes_only_the_time_spent_on_retri
         let due = "update outbox_blocked set retry_at = now(), since = now() - interval '1 hour', ";
         client.batch_execute(&format!("{due}{changed}")).await.unwrap();
         relay.drain_once().await.unwrap();
-        assert_eq!(outbox::parked(&client, 0, 10).await.unwrap()[0].parked, parked, "{changed}");
+        assert_eq!(outbox::admin::parked(&client, 0, 10).await.unwrap()[0].parked, parked, "{changed}");
     }
 }
 
@@ -213,7 +212,7 @@ async fn later_rows_overtake_a_parked_row_if_aggregate_blocking_is_disabled() {
     let shutdown = CancellationToken::new();
     start_relay(&database.url, &kafka, options, Mode::UntilDrained, &shutdown).await.unwrap();
     assert_eq!(history(&testkit::read(&topic).await).ids.len(), 3);
-    let parked = outbox::parked(&database.client().await, 0, 10).await.unwrap();
+    let parked = outbox::admin::parked(&database.client().await, 0, 10).await.unwrap();
     assert!(parked[0].parked && parked[0].reason.contains("no.such.topic"), "{parked:?}");
 }
 
@@ -235,7 +234,7 @@ async fn rows_for_an_unknown_topic_do_not_block_other_aggregates_in_the_same_sha
     until("the neighbour's rows", async || (pending(&database).await == 20_000).then_some(())).await;
     shutdown.cancel();
     relay.await.unwrap();
-    let parked = outbox::parked(&database.client().await, 0, 10).await.unwrap();
+    let parked = outbox::admin::parked(&database.client().await, 0, 10).await.unwrap();
     assert_eq!((parked.len(), parked[0].parked), (1, false));
 }
 
@@ -294,23 +293,53 @@ async fn worker_reports_a_paused_outbox_as_idle_until_an_operator_resumes_it() {
     let database = testkit::database(outbox::migrations("shop")).await;
     insert(&database, "a", &topic, 150).await;
     let options = Options { max_shards: 64, ..relay_options() };
-    let target = Target { kafka: kafka.clone(), declared: BTreeMap::new() };
-    let mut relay = Worker::new(Source::new("test", &database.url), target, options, None);
+    let mut relay = Worker::new(relay_setup(&database.url, &kafka, options, Mode::Forever));
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 100 });
-    let ada = outbox::Decider { who: "ada", why: "maintenance" };
+    let ada = database::Decider { who: "ada", why: "maintenance" };
     let mut client = database.client().await;
-    outbox::pause(&mut client, true, ada).await.unwrap();
+    outbox::admin::pause(&mut client, true, ada).await.unwrap();
     for _ in 0..2 {
         assert_eq!(relay.drain_once().await.unwrap(), Turn::Idle);
     }
-    outbox::pause(&mut client, false, ada).await.unwrap();
+    outbox::admin::pause(&mut client, false, ada).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 50 });
 }
 
 #[tokio::test]
 async fn relay_rejects_invalid_options_before_connecting() {
     let options = Options { keepalive_ms: 1, ..relay_options() };
-    let setup = testkit::relay_setup("nowhere", &testkit::kafka(), options, Mode::Forever);
-    let result = relay::run(setup, CancellationToken::new()).await;
+    let setup = relay_setup("nowhere", &testkit::kafka(), options, Mode::Forever);
+    let result = relay::run(vec![setup], CancellationToken::new()).await;
     assert!(result.unwrap_err().to_string().contains("keepalive_ms"));
+}
+
+#[tokio::test]
+async fn relay_waits_on_an_old_schema_and_publishes_once_it_is_migrated() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let migrations = outbox::migrations("shop");
+    let database = testkit::database(migrations[..13].to_vec()).await;
+    insert(&database, "a", &topic, 1).await;
+    let published = "select count(published_at) from outbox";
+    let setup = |mode| relay_setup(&database.url, &kafka, relay_options(), mode);
+
+    let drained = relay::run(vec![setup(Mode::UntilDrained)], CancellationToken::new()).await;
+    assert!(drained.unwrap_err().to_string().contains("migrate"));
+
+    let (waiting, shutdown) = (setup(Mode::Forever), CancellationToken::new());
+    let health = waiting.health.clone();
+    let relay = tokio::spawn(relay::run(vec![waiting], shutdown.clone()));
+    until("the advice", async || health.waiting_for().concat().contains("migrate").then_some(())).await;
+    assert_eq!(database.number(published).await, 0);
+
+    outbox::install::install(&database.client().await, &migrations, None).await.unwrap();
+    until("the row", async || (database.number(published).await == 1).then_some(())).await;
+    shutdown.cancel();
+    relay.await.unwrap().unwrap();
+}
+
+/// `outbox` stores this reason and `messaging` parses it, but neither crate depends on the other.
+#[test]
+fn reason_of_an_unreadable_row_is_recognised() {
+    assert_eq!(SendFailure::parse(outbox::UNREADABLE), SendFailure::UnreadableRow);
 }

@@ -1,9 +1,7 @@
 //! How replicas and workers share an outbox: standing by, taking over, and splitting a backlog.
 
-use std::collections::BTreeMap;
-
-use outbox::{ClaimLimits, SHARDS, Session};
-use relay::{Mode, Options, Source, Target, Turn, Worker};
+use outbox::{SHARDS, Session};
+use relay::{Mode, Options, Turn, Worker};
 use testkit::{history, relay_options, relay_setup, session_options, settle_all, until};
 use tokio_util::sync::CancellationToken;
 
@@ -15,8 +13,6 @@ fn append(topic: &str) -> String {
     )
 }
 
-const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
-
 #[tokio::test]
 async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_oldest_pending_row() {
     let kafka = testkit::kafka();
@@ -24,20 +20,19 @@ async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_old
     let database = testkit::database(outbox::migrations("shop")).await;
     let client = database.client().await;
     let append = append(&topic);
-    let target = Target { kafka, declared: BTreeMap::new() };
     let options = Options { max_shards: 64, ..relay_options() };
-    let mut relay = Worker::new(Source::new("test", &database.url), target, options, None);
+    let mut relay = Worker::new(relay_setup(&database.url, &kafka, options, Mode::Forever));
     let mut other = Session::connect(&session_options(&database.url)).await.unwrap();
     let all_shards: Vec<i16> = (0..SHARDS).collect();
 
     client.batch_execute(&append).await.unwrap();
-    let claim = other.claim(&all_shards, 0, ALL).await.unwrap();
+    let claim = other.lock_and_fetch(&all_shards, 0, 64, 1000).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere);
     settle_all(claim).await;
     for _ in 0..2 {
         client.batch_execute(&append).await.unwrap();
         assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere, "no shard is locked now");
-        settle_all(other.claim(&all_shards, 0, ALL).await.unwrap()).await;
+        settle_all(other.lock_and_fetch(&all_shards, 0, 64, 1000).await.unwrap()).await;
     }
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Idle);
 
@@ -49,7 +44,7 @@ async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_old
 
     // A standby must also publish a row that has been made pending again, even if no other row is pending.
     client.batch_execute(&append).await.unwrap();
-    let claim = other.claim(&all_shards, 0, ALL).await.unwrap();
+    let claim = other.lock_and_fetch(&all_shards, 0, 64, 1000).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere);
     settle_all(claim).await;
     let requeue = "update outbox set published_at = null where id = 1;
@@ -71,15 +66,14 @@ async fn replica_does_not_stand_by_if_it_can_lock_at_least_one_shard() {
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
     let client = database.client().await;
-    let target = Target { kafka, declared: BTreeMap::new() };
     let options = Options { max_shards: 64, ..relay_options() };
-    let mut relay = Worker::new(Source::new("test", &database.url), target, options, None);
+    let mut relay = Worker::new(relay_setup(&database.url, &kafka, options, Mode::Forever));
     let mut other = Session::connect(&session_options(&database.url)).await.unwrap();
 
     client.batch_execute(&append(&topic)).await.unwrap();
-    let wanted = other.pending_shards().await.unwrap();
-    let all_but_one = ClaimLimits { max_shards: wanted.len() as i64 - 1, ..ALL };
-    let claim = other.claim(&wanted, 0, all_but_one).await.unwrap();
+    let wanted = other.poll().await.unwrap().shards;
+    let all_but_one = wanted.len() as i64 - 1;
+    let claim = other.lock_and_fetch(&wanted, 0, all_but_one, 1000).await.unwrap();
     let Turn::Moved { rows } = relay.drain_once().await.unwrap() else { panic!("one shard was left") };
     assert_eq!(rows + settle_all(claim).await as usize, 20);
     client.batch_execute(&append(&topic)).await.unwrap();
@@ -101,7 +95,7 @@ async fn concurrent_workers_of_one_replica_publish_a_backlog_in_order_without_du
     let options = Options { batch_size: 1000, max_shards: 16, ..relay_options() };
     let mut setup = relay_setup(&database.url, &kafka, options, Mode::UntilDrained);
     setup.source.workers = 3;
-    let relay = tokio::spawn(relay::run(setup, CancellationToken::new()));
+    let relay = tokio::spawn(relay::run(vec![setup], CancellationToken::new()));
     let claims = "select count(distinct pid) from pg_locks
                    where relation = 'outbox_shard'::regclass and mode = 'RowShareLock'
                      and database = (select oid from pg_database where datname = current_database())";
@@ -120,7 +114,7 @@ async fn three_replicas_with_default_settings_each_publish_a_share_of_a_backlog(
     let relays = [(); 3]
         .map(|()| testkit::start_relay(&database.url, &kafka, Options::default(), Mode::Forever, &shutdown));
     let shares = async || -> Vec<f64> {
-        outbox::replicas(&client).await.unwrap().iter().map(|replica| replica.share).collect()
+        outbox::replicas::replicas(&client).await.unwrap().iter().map(|replica| replica.share).collect()
     };
     until("all replicas", async || (shares().await.len() == 3).then_some(())).await;
 

@@ -28,7 +28,7 @@ async fn start_idle_relay(change: impl FnOnce(Setup) -> Setup) -> (TestDatabase,
     insert(&database, &topic).await;
     let shutdown = CancellationToken::new();
     let setup = change(relay_setup(&database.url, &kafka, slow_polling(), Mode::Forever));
-    tokio::spawn(relay::run(setup, shutdown.clone()));
+    tokio::spawn(relay::run(vec![setup], shutdown.clone()));
     published(&database, 1).await;
     (database, topic, shutdown)
 }
@@ -56,8 +56,8 @@ async fn postgres_notify_wakes_the_relay_even_after_its_listen_connection_was_te
         setup
     })
     .await;
-    let writer = relay::Wake::default();
-    tokio::spawn(outbox::notify(database.pool().await, writer.clone(), shutdown.clone()));
+    let writer = outbox::Wake::default();
+    tokio::spawn(outbox::wake::notify(database.pool().await, writer.clone(), shutdown.clone()));
     let listening = "select count(*) from pg_stat_activity
                       where datname = current_database() and query = 'listen brew_outbox'";
     let cut = "select count(pg_terminate_backend(pid)) from pg_stat_activity
@@ -83,7 +83,9 @@ async fn postgres_notify_wakes_the_relay_even_after_its_listen_connection_was_te
 async fn postgres_notify_wakes_an_outbox_that_shares_its_database_with_another_outbox() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     let topic = testkit::topic(&kafka, None).await;
-    outbox::install(&database.client().await, &outbox::migrations("other"), Some("other")).await.unwrap();
+    outbox::install::install(&database.client().await, &outbox::migrations("other"), Some("other"))
+        .await
+        .unwrap();
     let setups = ["", "?schema=other"].map(|schema| {
         let options = Options { poll_min_ms: 2, ..slow_polling() };
         let mut setup = relay_setup(&format!("{}{schema}", database.url), &kafka, options, Mode::Forever);
@@ -91,7 +93,7 @@ async fn postgres_notify_wakes_an_outbox_that_shares_its_database_with_another_o
         setup
     });
     let shutdown = CancellationToken::new();
-    tokio::spawn(relay::run_all(setups.into(), relay::SharedOptions::default(), shutdown.clone()));
+    tokio::spawn(relay::run(setups.into(), shutdown.clone()));
     let asleep = "select count(*) from outbox_replicas
                    where not exists (select from pg_stat_activity
                                       where datname = current_database() and query = 'commit'

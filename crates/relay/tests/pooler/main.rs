@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use outbox::{ClaimLimits, SHARDS, Session, SessionOptions};
+use outbox::{SHARDS, Session, SessionOptions};
 use relay::{Mode, Source};
 use testkit::{
     Server, TestDatabase, history, relay_options, relay_setup, session_options, settle_all, until,
@@ -91,7 +91,7 @@ async fn replicas_behind_pgbouncer_publish_in_order_without_duplicates() {
             let mut setup = relay_setup(&database.url, &kafka, relay_options(), Mode::Forever);
             let url = pooler.url(&database);
             setup.source = Source { url, prepared: false, listen: true, ..setup.source };
-            tokio::spawn(relay::run(setup, shutdown.clone()))
+            tokio::spawn(relay::run(vec![setup], shutdown.clone()))
         })
         .collect();
     let listening = "select count(*) from pg_stat_activity
@@ -128,8 +128,7 @@ async fn replicas_behind_pgbouncer_publish_in_order_without_duplicates() {
 /// Claims and marks all pending rows, and returns their number.
 async fn publish(session: &mut Session) -> u64 {
     let all_shards: Vec<i16> = (0..SHARDS).collect();
-    let limits = ClaimLimits { max_shards: SHARDS.into(), max_rows: 1000 };
-    settle_all(session.claim(&all_shards, 0, limits).await.unwrap()).await
+    settle_all(session.lock_and_fetch(&all_shards, 0, SHARDS.into(), 1000).await.unwrap()).await
 }
 
 /// Opens a relay `Session` through the pooler. The `Session` stays connected even if the server behind the pooler
@@ -155,7 +154,7 @@ async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase,
     let shard = i16::try_from(database.number(shard).await).unwrap();
     let known = async || {
         assert_eq!(publish(session).await, 0);
-        (session.low_bound(shard) >= id).then_some(())
+        (session.watermark(shard) >= id).then_some(())
     };
     until("the watermark to advance", known).await;
 }
@@ -168,7 +167,7 @@ async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows
     assert!(newest <= last, "expected only reused ids: {newest}");
     let mut published = 0;
     for _ in 0..2 {
-        session.note_bound().await.unwrap();
+        session.save_watermark().await.unwrap();
         published += publish(session).await;
     }
     assert_eq!(published, rows);
@@ -187,7 +186,7 @@ async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a
     server.cut_off_standby().await;
     append(&database, 100).await;
     publish_up_to_watermark(&mut session, &database, 200, 200).await;
-    session.note_bound().await.unwrap();
+    session.save_watermark().await.unwrap();
 
     server.fail_over(false).await;
     append(&database, 50).await;
@@ -227,7 +226,7 @@ async fn relay_leaves_no_session_settings_on_pgbouncer_server_connections() {
     let mut setup = relay_setup(&pooled.url, &kafka, relay_options(), Mode::Forever);
     setup.source = Source { prepared: false, listen: true, ..setup.source };
     let shutdown = CancellationToken::new();
-    let relay = tokio::spawn(relay::run(setup, shutdown.clone()));
+    let relay = tokio::spawn(relay::run(vec![setup], shutdown.clone()));
     let published = "select count(published_at) from outbox";
     until("the row to be published", async || (database.number(published).await == 1).then_some(())).await;
     shutdown.cancel();

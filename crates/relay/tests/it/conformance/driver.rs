@@ -1,7 +1,8 @@
 //! The relay configurations that the conformance scenarios run against.
 
 use messaging::KafkaOptions;
-use relay::{Delivery, Mode, SharedOptions, Source, Wake};
+use outbox::Wake;
+use relay::{Delivery, Mode, Source};
 use testkit::{TestDatabase, relay_options, relay_setup};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -46,17 +47,13 @@ impl Driver {
         match self {
             Self::Polling | Self::Cdc => {}
             Self::PooledPolling | Self::PooledCdc => {
-                setup.target.kafka.client.insert("linger_ms".to_owned(), "20".into());
+                setup.kafka.client.insert("linger_ms".to_owned(), "20".into());
             }
             Self::ExactlyOnce => setup.source.delivery = Delivery::ExactlyOnce,
             Self::InProcess => setup.wake = wake.clone(),
             Self::Tenants => {
                 setup.source = Source::new("tenants", &format!("{}?schema=tenant_*", database.url));
-                let mut shared = SharedOptions::default();
-                shared.max_connections = 5;
-                return tokio::spawn(async move {
-                    relay::run_all(vec![setup], shared, shutdown).await.unwrap();
-                });
+                setup.options.max_connections = 5;
             }
             Self::Incorrect(mistake) => {
                 let database = TestDatabase { url: database.url.clone() };
@@ -64,7 +61,7 @@ impl Driver {
             }
         }
         tokio::spawn(async move {
-            relay::run(setup, shutdown).await.unwrap();
+            relay::run(vec![setup], shutdown).await.unwrap();
         })
     }
 }

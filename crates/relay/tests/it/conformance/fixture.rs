@@ -1,7 +1,7 @@
 //! The fixture for the conformance scenarios: an outbox, a topic, and replicas that all use one relay configuration.
 
 use messaging::KafkaOptions;
-use relay::Wake;
+use outbox::Wake;
 use testkit::{TestDatabase, history};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -125,7 +125,7 @@ async fn database_with_tenants(source: &str) -> TestDatabase {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;
     for schema in (0..TENANTS).map(|n| format!("tenant_{n}")) {
-        outbox::install(&client, &outbox::migrations(source), Some(&schema)).await.unwrap();
+        outbox::install::install(&client, &outbox::migrations(source), Some(&schema)).await.unwrap();
         if schema != "tenant_0" {
             database.execute(&format!("select {schema}.outbox_append('a', 'missing.{source}', '1')")).await;
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use events::header;
-use messaging::{Headers, KafkaOptions, Producer, Record};
+use messaging::{Headers, KafkaOptions, Record, producer::Producer};
 use testkit::TestDatabase;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -91,5 +91,5 @@ pub(crate) async fn run(
 
 fn record<'a>(aggregate: &'a str, topic: &'a str, id: &'a str) -> Record<'a> {
     let headers = Headers::default().with(header::AGGREGATE_ID, aggregate).with(header::OUTBOX_ID, id);
-    Record { topic, key: aggregate.as_bytes(), payload: b"{}", headers }
+    Record::new(topic, aggregate.as_bytes(), b"{}", headers)
 }

@@ -46,7 +46,7 @@ async fn cdc_relay_passes_all_conformance_scenarios() {
 #[tokio::test]
 async fn relay_with_extra_kafka_clients_passes_all_conformance_scenarios() {
     for driver in [Driver::PooledPolling, Driver::PooledCdc] {
-        let has_pool = async || (messaging::internal::extra_clients() > 0).then_some(());
+        let has_pool = async || (messaging::producer::extra_clients() > 0).then_some(());
         tokio::join!(conforms(driver), testkit::until("extra clients", has_pool));
     }
 }
