@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
+use outbox_publisher::{bridge, doctor, migrate, settings::ConnectorArgs};
 
 /// Publishes outbox rows to Kafka, at least once and in order per aggregate. Any number of replicas can run.
 ///
@@ -14,10 +15,8 @@ pub(crate) struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]
     pub(crate) config: Option<PathBuf>,
-    /// Replace a Debezium connector: publish its tables from its replication slot, as its JSON, properties or YAML
-    /// file specifies.
-    #[arg(long, value_name = "FILE", global = true)]
-    pub(crate) debezium: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) connector: ConnectorArgs,
     /// Check a connector's file, print sample records and the differences from Debezium, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -36,8 +35,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Create, upgrade or repair the outbox tables and bridges in every source database.
-    Migrate(outbox_publisher::MigrateOptions),
+    Migrate(migrate::Args),
     /// Publish from an outbox table that your application already has, without changing its writers.
     ///
     /// Installs Brew's outbox, and a trigger that appends each new row of your table to it. Add ?schema=brew to the
@@ -45,20 +43,8 @@ pub(crate) enum Command {
     /// Run the command again to change the mapping, or if it was interrupted.
     ///
     /// Values are SQL expressions over the table's columns, so a constant needs SQL quotes: --topic "'orders'".
-    Bridge(Box<outbox_publisher::BridgeOptions>),
-    /// Check the settings, connections, schema, privileges, pooler, topics, ACLs and CDC setup.
-    ///
-    /// Prints each problem with its fix, and exits with 1 if there is any problem. This command writes no record to
-    /// Kafka, so it cannot test Write ACLs itself. If the login can see a topic but not write to it, that is reported
-    /// only after Kafka has refused a publisher's write.
-    Doctor {
-        /// Also check this topic, in addition to the topics of recent rows. Can be repeated.
-        #[arg(long)]
-        topic: Vec<String>,
-        /// Print JSON, for scripts.
-        #[arg(long)]
-        json: bool,
-    },
+    Bridge(Box<bridge::Args>),
+    Doctor(doctor::Args),
     /// Wait until the outbox migrations have been applied in every source database, then exit.
     AwaitSchema,
     /// Prepare every source database for CDC mode, then exit.

@@ -6,6 +6,11 @@ pub enum Error {
     /// The settings do not configure any outbox to publish.
     #[error("no outbox to publish: set DATABASE_URL, or sources.<name>.url as in BREW__SOURCES__ORDERS__URL")]
     NoSources,
+    /// `--dry-run` was given without a connector.
+    #[error(
+        "--dry-run needs a connector: pass --debezium, or set sources.NAME.debezium; to check an outbox, run `doctor`"
+    )]
+    NoConnector,
     /// The named source has no database URL.
     #[error("sources.{0}.url is empty")]
     NoUrl(String),
@@ -15,20 +20,13 @@ pub enum Error {
     /// The named source combines exactly-once delivery with CDC mode, which is not supported.
     #[error("sources.{0}: delivery = \"exactly-once\" requires polling, so mode cannot be \"cdc\"")]
     ExactlyOnceCdc(String),
-    /// A migration failed, or the schema was not ready in time.
+    /// The schema was not ready in time.
     #[error(transparent)]
-    Migrate(#[from] database::Error),
-    /// `setup-cdc` or a check of connector mode failed for the named source.
+    Schema(#[from] database::Error),
+    /// A query or a check failed for the named source.
     #[error("sources.{0}")]
-    Cdc(String, #[source] outbox::Error),
+    Source(String, #[source] outbox::Error),
     /// A supervised task or the health check failed.
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
-}
-
-impl Error {
-    /// Describes why a command failed for the source `name`.
-    pub(crate) fn of_source(name: &str, why: &str) -> Self {
-        database::Error::Database(sea_orm::DbErr::Migration(format!("sources.{name}: {why}"))).into()
-    }
 }

@@ -1,11 +1,11 @@
 //! Finds the outboxes of a database that no source names. Such a neighbour often means that a URL has the wrong schema.
 
-use database::internal::is_same_database;
+use database::urls::is_same_database;
 use outbox::shared::{Schemas, matching_schemas};
 use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
-use crate::settings::{Settings, SourceSettings, schema};
+use crate::settings::{Settings, SourceSettings};
 
 /// The schemas that hold this session's own outbox, also if it is damaged or half adopted.
 const OWN_SCHEMAS: &str = "
@@ -26,7 +26,7 @@ pub(crate) async fn schemas(
 ) -> Result<Vec<String>, outbox::Error> {
     let mut named: Vec<String> = client.query_typed_one(OWN_SCHEMAS, &[]).await?.try_get(0)?;
     for other in settings.sources.values().filter(|other| shares_database(source, other)) {
-        match schema(other) {
+        match other.schema() {
             Some(pattern) if other.is_pattern() => {
                 named.extend(matching_schemas(client, &pattern, Schemas::WithOutbox).await?);
             }

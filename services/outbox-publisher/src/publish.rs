@@ -2,15 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use relay::{Mode, Observer, Published, Setup, Target, Wake};
-use runtime::{Health, Supervisor, internal::return_freed_memory, serve_admin};
+use messaging::KafkaOptions;
+use relay::{Mode, Observer, Published, Setup};
+use runtime::{Health, Supervisor, return_freed_memory, serve_admin};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     connector::handover,
     error::Error,
     output::print_line,
-    settings::{Config, IGNORED_BROKERS_FIX, SourceSettings},
+    settings::{IGNORED_BROKERS_FIX, Settings, SourceSettings},
 };
 
 /// The name of the readiness check that passes once a Kafka broker has responded. It is separate from the readiness
@@ -30,39 +31,36 @@ pub struct Options {
 
 /// Publishes every source until `shutdown` is cancelled. With `options.exit_when_drained`, it also returns once no
 /// source has pending rows. The settings are checked before any connection is opened.
-pub async fn run(all: Config, options: Options, shutdown: CancellationToken) -> Result<(), Error> {
-    let mut shared = all.shared_options()?;
-    if let Some(warning) = all.base.ignored_brokers() {
+pub async fn run(settings: Settings, options: Options, shutdown: CancellationToken) -> Result<(), Error> {
+    settings.validate()?;
+    if let Some(warning) = settings.ignored_brokers() {
         tracing::warn!("{warning}; {IGNORED_BROKERS_FIX}");
     }
-    handover::check_start(&all).await?;
-    let Config { base: settings, topic_partitions, connectors, .. } = all;
-    shared.connectors =
-        connectors.iter().map(|(name, source)| (name.clone(), Arc::new(source.for_relay()))).collect();
+    handover::check_start(&settings).await?;
 
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     let relays = shutdown.child_token();
     let mode = if options.exit_when_drained { Mode::UntilDrained } else { Mode::Forever };
-    let target = Target { kafka: settings.kafka.clone(), declared: topic_partitions };
     let observer = options.print_records.then(|| Arc::new(print_record) as Observer);
-    let setup = |(name, source): (&String, &SourceSettings)| Setup {
-        source: source.relay_source(name),
-        target: match connectors.get(name) {
-            Some(connector) => Target { kafka: connector.kafka(&target.kafka), ..target.clone() },
-            None => target.clone(),
-        },
-        options: settings.relay.clone(),
-        mode,
-        health: health.clone(),
-        observer: observer.clone(),
-        wake: Wake::default(),
+    let setup = |(name, source): (&String, &SourceSettings)| {
+        let mut setup = Setup::new(source.relay_source(name), settings.kafka.clone());
+        setup.options = settings.relay.clone();
+        setup.upkeep = settings.upkeep.clone();
+        setup.mode = mode;
+        setup.health = health.clone();
+        setup.observer = observer.clone();
+        if let Some(connector) = settings.connectors.get(name) {
+            setup.kafka = connector.kafka(&settings.kafka);
+            setup.connector = Some(Arc::new(connector.for_relay()));
+        }
+        setup
     };
-    let running = relay::run_all(settings.sources.iter().map(setup).collect(), shared, relays.clone());
+    let running = relay::run(settings.sources.iter().map(setup).collect(), relays.clone());
     if mode == Mode::Forever {
         health.not_ready(BROKER_CHECK, "not checked yet");
         let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
-        tasks.spawn("broker", await_broker(target, timeout, health.clone(), relays.clone()));
+        tasks.spawn("broker", await_broker(settings.kafka.clone(), timeout, health.clone(), relays.clone()));
     }
     tasks.spawn("admin", serve_admin(settings.admin.address, health, relays.clone()));
     tasks.spawn("memory", return_freed_memory(relays.clone()));
@@ -81,12 +79,12 @@ pub async fn run(all: Config, options: Options, shutdown: CancellationToken) -> 
 /// An idle publisher would not otherwise notice that Kafka is unreachable. It would report itself ready, so a rolling
 /// update with a wrong broker address would replace every working replica.
 async fn await_broker(
-    target: Target,
+    kafka: KafkaOptions,
     timeout: Duration,
     health: Health,
     shutdown: CancellationToken,
 ) -> Result<(), relay::Error> {
-    while let Err(error) = target.probe(timeout).await {
+    while let Err(error) = relay::probe_kafka(&kafka, timeout).await {
         health.not_ready(BROKER_CHECK, error.to_string());
         tokio::select! {
             () = tokio::time::sleep(BROKER_RETRY_INTERVAL) => {}

@@ -1,20 +1,18 @@
 //! Loads and validates the publisher's settings. `config/default.toml` documents every key.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
-
-use database::ConnectionString;
-use messaging::KafkaOptions;
-use outbox::{
-    internal::LockPolicy,
-    shared::{Schemas, matching_schemas},
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
 };
-use relay::{Delivery, SharedOptions, Source, WantedMode};
+
+use database::{ConnectionString, ConnectionStringError};
+use messaging::KafkaOptions;
+use outbox::shared::{Schemas, matching_schemas};
+use relay::{Delivery, Source, WantedMode};
 use runtime::AdminOptions;
 use secrecy::{ExposeSecret, SecretString};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Deserialize;
 
-pub use crate::compat::{AllSettings, load, load_all};
 use crate::{connector, error::Error};
 
 /// The name of the source that `DATABASE_URL` sets.
@@ -22,7 +20,36 @@ pub(crate) const DEFAULT_SOURCE: &str = "default";
 
 pub(crate) const IGNORED_BROKERS_FIX: &str = "set BREW__KAFKA__BROKERS instead";
 
-/// The keys that version 1.0.0 had.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[expect(missing_docs, reason = "clap would use the comment as the description of the whole command")]
+pub struct ConnectorArgs {
+    /// Replace a Debezium connector: publish its tables from its replication slot, as its JSON, properties or YAML
+    /// file specifies.
+    #[arg(long, value_name = "FILE", global = true)]
+    pub debezium: Option<PathBuf>,
+}
+
+/// What [`Settings::load`] reads, besides the defaults and the environment.
+#[derive(Clone, Default)]
+pub struct Inputs {
+    /// The settings file.
+    pub file: Option<PathBuf>,
+    /// The file of a connector that the only source replaces. It also supplies the database URL and the schema, if they
+    /// are unset.
+    pub debezium: Option<PathBuf>,
+    /// Takes the place of `DATABASE_URL`.
+    pub database_url: Option<String>,
+    /// Takes the place of `KAFKA_BROKERS`.
+    pub kafka_brokers: Option<String>,
+    /// Database URLs by name. They replace the configured sources, and `kafka_brokers` then replaces the configured
+    /// brokers.
+    pub sources: Option<BTreeMap<String, String>>,
+    /// The prefixes of the `BREW__` variables that belong to the calling program.
+    pub foreign_variables: &'static [&'static str],
+}
+
+/// All settings of the publisher. A new setting is a field here or in a nested struct, and its default in
+/// `config/default.toml`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -38,9 +65,76 @@ pub struct Settings {
     pub relay: relay::Options,
     /// Partition maintenance of the outbox tables.
     pub upkeep: relay::UpkeepOptions,
+
+    /// The connectors of the sources that are in connector mode, by source name.
+    #[serde(skip)]
+    pub(crate) connectors: BTreeMap<String, connector::Source>,
+    /// The value of `KAFKA_BROKERS`, whether or not it is used.
+    #[serde(skip)]
+    default_brokers: Option<String>,
+    /// Whether the sources come from [`Inputs::sources`], and so have no key in the settings.
+    #[serde(skip)]
+    has_given_sources: bool,
 }
 
 impl Settings {
+    /// Loads the settings from the defaults, the environment and `inputs`. Each command validates them before use.
+    ///
+    /// # Errors
+    /// Returns an error that names the file or the key that cannot be read.
+    pub fn load(inputs: &Inputs) -> Result<Self, settings::Error> {
+        let connector = inputs.debezium.as_deref().map(connector::Source::read).transpose();
+        let connector = connector.map_err(|why| invalid("--debezium", why))?;
+
+        let mut settings = read_with_default_source(inputs, connector.as_ref())?;
+        if let Some(urls) = &inputs.sources {
+            settings.replace_sources(urls);
+        }
+        if let Some(connector) = connector {
+            settings.add_connector(connector)?;
+        }
+        settings.check_connector_sources()?;
+        Ok(settings)
+    }
+
+    /// Gives each of `urls` the settings of the default source.
+    fn replace_sources(&mut self, urls: &BTreeMap<String, String>) {
+        let Some(template) = self.sources.remove(DEFAULT_SOURCE) else { return };
+        let source = |url: &String| SourceSettings { url: url.as_str().into(), ..template.clone() };
+        self.sources = urls.iter().map(|(name, url)| (name.clone(), source(url))).collect();
+        self.has_given_sources = true;
+    }
+
+    /// Applies `--debezium` to the only source.
+    fn add_connector(&mut self, connector: connector::Source) -> Result<(), settings::Error> {
+        let mut sources = self.sources.iter_mut();
+        let (Some((name, source)), None) = (sources.next(), sources.next()) else {
+            return Err(invalid("--debezium", "needs a single source; set sources.NAME.debezium instead"));
+        };
+        if source.schema().is_none() {
+            source.set_schema(&connector.default_schema()).map_err(|why| invalid("the database URL", why))?;
+        }
+        self.connectors.insert(name.clone(), connector);
+        Ok(())
+    }
+
+    fn check_connector_sources(&self) -> Result<(), settings::Error> {
+        for (name, source) in self.sources.iter().filter(|(name, _)| self.connectors.contains_key(*name)) {
+            let rules = [
+                (source.schema().is_some() && !source.is_pattern(), "url", "needs its own ?schema="),
+                (source.delivery == Delivery::AtLeastOnce, "delivery", "must be at-least-once"),
+                (source.mode == WantedMode::AsSet, "mode", "must be as-set"),
+            ];
+            if let Some((_, key, rule)) = rules.iter().find(|(holds, ..)| !holds) {
+                return Err(invalid(
+                    &format!("sources.{name}.{key}"),
+                    format_args!("{rule} in connector mode"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that there is a source, that each source has a URL, and that the values are consistent.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         self.relay.validate()?;
@@ -63,13 +157,18 @@ impl Settings {
 
     /// Returns a warning if `KAFKA_BROKERS` names other brokers than the ones in use.
     pub(crate) fn ignored_brokers(&self) -> Option<String> {
-        let given = std::env::var("KAFKA_BROKERS").ok().filter(|given| !given.is_empty())?;
+        let given = self.default_brokers.as_ref().filter(|given| !given.is_empty())?;
         let brokers = &self.kafka.brokers;
-        (messaging::parse_brokers(&given).ok().as_ref() != Some(brokers)).then(|| {
+        (messaging::parse_brokers(given).ok().as_ref() != Some(brokers)).then(|| {
             format!(
                 "KAFKA_BROKERS is ignored beside named sources or kafka.brokers, so the brokers are {brokers}"
             )
         })
+    }
+
+    /// Returns how a finding names the source or the tenant `name`.
+    pub(crate) fn subject(&self, name: &str) -> String {
+        if self.has_given_sources { name.to_owned() } else { format!("sources.{name}") }
     }
 
     /// Expands each source whose URL has a schema pattern, such as `tenant_*`, into one source per currently matching
@@ -78,7 +177,7 @@ impl Settings {
         let mut sources = BTreeMap::new();
         for (name, source) in &self.sources {
             let expanded = source.expand(name, which).await;
-            sources.extend(expanded.map_err(|error| Error::of_source(name, &telemetry::chain(&error)))?);
+            sources.extend(expanded.map_err(|error| Error::Source(name.clone(), error))?);
         }
         self.sources = sources;
         Ok(self)
@@ -87,63 +186,8 @@ impl Settings {
     /// Returns the options for a Postgres session that bypasses any pooler. The session connects to the `direct_url` of
     /// `source`.
     pub(crate) fn direct_session(&self, source: &SourceSettings) -> outbox::SessionOptions {
-        outbox::SessionOptions {
-            url: source.relay_source("").direct_url,
-            connect_timeout: Duration::from_millis(self.relay.connect_timeout_ms),
-            idle_in_transaction_timeout: Duration::from_millis(self.relay.idle_in_transaction_timeout_ms),
-            keepalive: Duration::from_millis(self.relay.keepalive_ms),
-            prepared: true,
-            pooled: false,
-        }
-    }
-}
-
-/// The newer keys, in the tables of `config/default.toml`. A new setting is a field here, and its default in that file.
-/// A field in [`Settings`] would break users' struct literals.
-#[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct Added {
-    kafka: AddedToKafka,
-    sources: BTreeMap<String, AddedToSource>,
-    pub(crate) relay: SharedOptions,
-    upkeep: LockPolicy,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-struct AddedToKafka {
-    topic_partitions: String,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-struct AddedToSource {
-    debezium: String,
-}
-
-/// Everything that the program runs on.
-#[doc(hidden)]
-pub struct Config {
-    pub base: Settings,
-    pub(crate) added: Added,
-    /// The partition count that each topic must have.
-    pub(crate) topic_partitions: BTreeMap<String, usize>,
-    /// The connectors of the sources that are in connector mode, by source name.
-    pub(crate) connectors: BTreeMap<String, connector::Source>,
-}
-
-impl Config {
-    #[must_use]
-    pub fn has_connector(&self) -> bool {
-        !self.connectors.is_empty()
-    }
-
-    /// Checks the settings, and returns the relay's options for all outboxes.
-    pub(crate) fn shared_options(&self) -> Result<SharedOptions, Error> {
-        self.base.validate()?;
-
-        let mut shared = self.added.relay.clone();
-        shared.upkeep = self.base.upkeep.clone();
-        shared.lock_policy = self.added.upkeep;
-        shared.validate()?;
-        Ok(shared)
+        let session = self.relay.direct_session(&source.relay_source(""));
+        outbox::SessionOptions { prepared: true, ..session }
     }
 }
 
@@ -167,9 +211,26 @@ pub struct SourceSettings {
     pub delivery: Delivery,
     /// The publish mode. This either selects polling or CDC, or follows the mode that is stored in the database.
     pub mode: WantedMode,
+    /// The file of the Debezium connector that this source replaces, or an empty string.
+    pub debezium: String,
 }
 
 impl SourceSettings {
+    /// The `?schema=` of the URL.
+    pub(crate) fn schema(&self) -> Option<String> {
+        self.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
+    }
+
+    /// Puts `schema` into both URLs.
+    pub(crate) fn set_schema(&mut self, schema: &str) -> Result<(), ConnectionStringError> {
+        for url in [&mut self.url, &mut self.direct_url] {
+            if !url.expose_secret().is_empty() {
+                *url = ConnectionString::with_schema(url.expose_secret(), schema)?.into();
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the URL names a pattern of schemas, such as `?schema=tenant_*`.
     pub(crate) fn is_pattern(&self) -> bool {
         ConnectionString::schema_pattern(self.url.expose_secret()).is_some()
@@ -186,7 +247,7 @@ impl SourceSettings {
             return Ok(vec![(name.to_owned(), self.clone())]);
         };
         let source = self.relay_source(name);
-        let client = outbox::internal::connect_for_command(&source.direct_url).await?;
+        let client = outbox::connection::connect_for_command(&source.direct_url).await?;
         let schemas = matching_schemas(&client, &pattern, which).await?;
         let outbox = |schema: String| {
             let Source { name, url, direct_url, .. } = source.tenant(&schema).ok()?;
@@ -208,116 +269,60 @@ impl SourceSettings {
     }
 }
 
-/// Loads the settings, and applies `--debezium` to their only source. The connector then supplies the database URL and
-/// the schema, if they are unset.
-#[doc(hidden)]
-pub fn load_for_connector(file: Option<&Path>, debezium: Option<&Path>) -> Result<Config, settings::Error> {
-    let connector =
-        debezium.map(connector::Source::read).transpose().map_err(|why| invalid("--debezium", why))?;
-    let mut all = read_with_default_source(file, connector.as_ref())?;
-    if let Some(connector) = connector {
-        let mut sources = all.base.sources.iter_mut();
-        let (Some((name, source)), None) = (sources.next(), sources.next()) else {
-            return Err(invalid("--debezium", "needs a single source; set sources.NAME.debezium instead"));
-        };
-        if schema(source).is_none() {
-            for url in [&mut source.url, &mut source.direct_url]
-                .into_iter()
-                .filter(|url| !url.expose_secret().is_empty())
-            {
-                let with_schema =
-                    ConnectionString::with_schema(url.expose_secret(), &connector.default_schema());
-                *url = with_schema.map_err(|why| invalid("the database URL", why))?.into();
-            }
-        }
-        all.connectors.insert(name.clone(), connector);
-    }
-    for (name, source) in all.base.sources.iter().filter(|(name, _)| all.connectors.contains_key(*name)) {
-        let rules = [
-            (schema(source).is_some() && !source.is_pattern(), "url", "needs its own ?schema="),
-            (source.delivery == Delivery::AtLeastOnce, "delivery", "must be at-least-once"),
-            (source.mode == WantedMode::AsSet, "mode", "must be as-set"),
-        ];
-        if let Some((_, key, rule)) = rules.iter().find(|(holds, ..)| !holds) {
-            return Err(invalid(&format!("sources.{name}.{key}"), format_args!("{rule} in connector mode")));
-        }
-    }
-    // A connector's topic may have the name of one of the shop's, with another partition count.
-    if !all.connectors.is_empty() && all.connectors.len() == all.base.sources.len() {
-        let shop_count = all.base.kafka.partitions;
-        all.topic_partitions
-            .retain(|topic, count| !(events::topic::ALL.contains(&topic.as_str()) && *count == shop_count));
-    }
-    Ok(all)
-}
-
 /// Without any source's URL, `DATABASE_URL` becomes the source `default`, and `KAFKA_BROKERS` the default brokers.
 fn read_with_default_source(
-    file: Option<&Path>,
+    inputs: &Inputs,
     connector: Option<&connector::Source>,
-) -> Result<Config, settings::Error> {
-    let configured = read(file, settings::environment()?)?;
-    let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());
-    let url = match (database::internal::url_from_environment(), connector) {
-        (Some(url), _) if !has_url => url,
+) -> Result<Settings, settings::Error> {
+    let file = inputs.file.as_deref();
+    let mut variables = own_variables(inputs)?;
+    let default_brokers = inputs.kafka_brokers.clone().or_else(|| std::env::var("KAFKA_BROKERS").ok());
+    let configured = read(file, variables.clone())?;
+
+    let has_url = configured.sources.values().any(|source| !source.url.expose_secret().is_empty());
+    let default_url = match &inputs.sources {
+        Some(urls) => urls.values().next().cloned(),
+        None => inputs.database_url.clone().or_else(database::urls::url_from_environment),
+    };
+    let url = match (default_url, connector) {
+        (Some(url), _) if !has_url || inputs.sources.is_some() => url,
         (_, Some(connector)) if !has_url => connector
             .database_url()
             .map_err(|why| invalid("DATABASE_URL", format_args!("is unset, and {why}")))?,
-        _ => return Ok(configured),
+        _ => return Ok(Settings { default_brokers, ..configured }),
     };
 
     url.parse::<ConnectionString>().map_err(|why| invalid("DATABASE_URL", why))?;
-    let source = (format!("BREW__SOURCES__{DEFAULT_SOURCE}__URL"), url);
-    let mut single = read(file, settings::environment()?.into_iter().chain([source]))?;
-    if let Ok(brokers) = std::env::var("KAFKA_BROKERS")
-        && single.base.kafka.brokers == read(None, [])?.base.kafka.brokers
+    variables.push((format!("BREW__SOURCES__{DEFAULT_SOURCE}__URL"), url));
+    let mut single = read(file, variables)?;
+    if let Some(brokers) = &default_brokers
+        && (inputs.sources.is_some() || single.kafka.brokers == read(None, Vec::new())?.kafka.brokers)
     {
-        single.base.kafka.brokers =
-            messaging::parse_brokers(&brokers).map_err(|why| invalid("KAFKA_BROKERS", why))?;
+        single.kafka.brokers =
+            messaging::parse_brokers(brokers).map_err(|why| invalid("KAFKA_BROKERS", why))?;
     }
-    Ok(single)
+    Ok(Settings { default_brokers, ..single })
 }
 
-pub(crate) fn read(
-    file: Option<&Path>,
-    env: impl IntoIterator<Item = (String, String)>,
-) -> Result<Config, settings::Error> {
+fn own_variables(inputs: &Inputs) -> Result<Vec<(String, String)>, settings::Error> {
     // An application shares its token with inbox-receiver, and often runs `migrate` in the same environment.
-    let env = env.into_iter().filter(|(name, _)| !name.starts_with("BREW__HANDLER__"));
-    let mut values: Value = settings::load(include_str!("../config/default.toml"), file, env)?;
-    let added: Added = settings::internal::take(&mut values)?;
-    let base: Settings = serde_path_to_error::deserialize(values)?;
+    let mut ignored = vec!["BREW__HANDLER__"];
+    ignored.extend(inputs.foreign_variables);
+    ignored.extend(inputs.sources.is_some().then_some("BREW__SOURCES__"));
 
-    let mut shared = added.relay.clone();
-    shared.lock_policy = added.upkeep;
-    shared.validate().map_err(|error| settings::Error::Invalid(vec![error.to_string()]))?;
-
-    let mut connectors = BTreeMap::new();
-    for (name, source) in added.sources.iter().filter(|(_, source)| !source.debezium.is_empty()) {
-        let read = connector::Source::read(source.debezium.as_ref());
-        connectors
-            .insert(name.clone(), read.map_err(|why| invalid(&format!("sources.{name}.debezium"), why))?);
-    }
-
-    let mut topic_partitions = shop_partitions(&base.kafka);
-    for entry in added.kafka.topic_partitions.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-        let (topic, count) = entry.split_once('=').unwrap_or_default();
-        let count =
-            count.trim().parse().ok().filter(|count| *count > 0 && events::topic::is_name(topic.trim()));
-        let count = count.ok_or_else(|| {
-            invalid("kafka.topic_partitions", format_args!("{entry:?} must be TOPIC=PARTITIONS"))
-        })?;
-        topic_partitions.insert(topic.trim().to_owned(), count);
-    }
-    Ok(Config { base, added, topic_partitions, connectors })
+    let mut variables = settings::environment()?;
+    variables.retain(|(name, _)| !ignored.iter().any(|prefix| name.starts_with(prefix)));
+    Ok(variables)
 }
 
-pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
-    source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
-}
-
-pub(crate) fn shop_partitions(kafka: &KafkaOptions) -> BTreeMap<String, usize> {
-    events::topic::ALL.map(|topic| (topic.to_owned(), kafka.partitions)).into()
+fn read(file: Option<&Path>, variables: Vec<(String, String)>) -> Result<Settings, settings::Error> {
+    let mut settings: Settings = settings::load(include_str!("../config/default.toml"), file, variables)?;
+    for (name, source) in settings.sources.iter().filter(|(_, source)| !source.debezium.is_empty()) {
+        let connector = connector::Source::read(source.debezium.as_ref());
+        let connector = connector.map_err(|why| invalid(&format!("sources.{name}.debezium"), why))?;
+        settings.connectors.insert(name.clone(), connector);
+    }
+    Ok(settings)
 }
 
 fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
@@ -326,36 +331,57 @@ fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    #[test]
-    fn default_toml_matches_the_default_options_of_the_relay_crate() {
-        let Config { base, added, .. } = read(None, []).unwrap();
-
-        assert_eq!(base.upkeep, relay::UpkeepOptions::default());
-        assert_eq!(base.relay, relay::Options::default());
-        assert_eq!(added.upkeep, LockPolicy::default());
-        assert_eq!(json!(added.relay), json!(SharedOptions::default()));
+    fn read_with(variable: &str, value: &str) -> Result<Settings, settings::Error> {
+        read(None, vec![(variable.to_owned(), value.to_owned())])
     }
 
     #[test]
-    fn range_of_an_added_key_is_checked_when_it_is_loaded() {
-        for variable in ["BREW__RELAY__MAX_CONNECTIONS", "BREW__UPKEEP__MAX_LOCK_TIMEOUT_MS"] {
-            assert!(read(None, [(variable.to_owned(), "0".to_owned())]).is_err(), "{variable}");
+    fn default_toml_matches_the_default_options_of_the_relay_crate() {
+        let defaults = read(None, Vec::new()).unwrap();
+
+        assert_eq!(defaults.upkeep, relay::UpkeepOptions::default());
+        assert_eq!(defaults.relay, relay::Options::default());
+    }
+
+    #[test]
+    fn value_out_of_range_is_named() {
+        for (variable, key) in [
+            ("BREW__RELAY__MAX_CONNECTIONS", "max_connections"),
+            ("BREW__UPKEEP__MAX_LOCK_TIMEOUT_MS", "upkeep.max_lock_timeout_ms"),
+        ] {
+            let error = read_with(variable, "0").unwrap().validate().unwrap_err().to_string();
+            assert!(error.contains(key), "{error}");
         }
     }
 
     #[test]
-    fn invalid_value_is_named_in_a_table_with_both_released_and_added_keys() {
+    fn invalid_value_is_named_with_its_table() {
         for key in
             ["relay.batch_size", "relay.max_connections", "upkeep.every_ms", "upkeep.max_lock_timeout_ms"]
         {
             let variable = format!("BREW__{}", key.replace('.', "__").to_uppercase());
 
-            let error = read(None, [(variable, "-1".to_owned())]).err().unwrap().to_string();
+            let error = read_with(&variable, "-1").unwrap_err().to_string();
             assert!(error.contains(&format!("`{key}`")), "{error}");
         }
+    }
+
+    #[test]
+    fn given_sources_keep_their_names_and_use_the_given_brokers() {
+        let urls = [("app/tenant_1", "postgres://db/app?schema=tenant_1"), ("Shop", "postgres://db/shop")];
+        let sources = Some(urls.map(|(name, url)| (name.to_owned(), url.to_owned())).into());
+        let inputs = Inputs { sources, kafka_brokers: Some("kafka:9092".to_owned()), ..Inputs::default() };
+
+        let settings = Settings::load(&inputs).unwrap();
+
+        assert_eq!(settings.sources.len(), urls.len());
+        for (name, url) in urls {
+            assert_eq!(settings.sources[name].url.expose_secret(), url);
+            assert_eq!(settings.subject(name), name);
+        }
+        assert_eq!(settings.kafka.brokers, "kafka:9092");
+        assert_eq!(settings.ignored_brokers(), None);
     }
 }

@@ -1,6 +1,9 @@
 //! `outbox-publisher setup-cdc`: creates, checks or removes the database objects that CDC mode needs.
 
-use outbox::{CdcSetup, PUBLICATION, SessionOptions, SlotState};
+use outbox::{
+    SessionOptions,
+    cdc::{CdcSetup, PUBLICATION, SlotState},
+};
 
 use crate::{error::Error, output::print_line, settings::Settings};
 
@@ -20,24 +23,27 @@ pub async fn setup_cdc(settings: Settings, check: bool, remove: bool) -> Result<
             continue;
         }
         let options = settings.direct_session(source);
-        setup(name, &options, check, remove).await.map_err(|error| Error::Cdc(name.clone(), error))?;
+        setup(name, &options, check, remove).await.map_err(|error| Error::Source(name.clone(), error))?;
     }
     Ok(())
 }
 
 async fn setup(name: &str, options: &SessionOptions, check: bool, remove: bool) -> Result<(), outbox::Error> {
-    let client = outbox::internal::connect_for_relay(options).await?;
+    let client = outbox::connection::connect_for_relay(options).await?;
     if remove {
-        let existed = outbox::remove_stream(&client).await?;
+        let existed = outbox::cdc::remove_stream(&client).await?;
         let outcome = if existed { "removed" } else { "there was nothing to remove" };
         print_line(format_args!("{name}: {outcome}"));
         return Ok(());
     }
-    let found =
-        if check { outbox::check_stream(&client).await? } else { outbox::setup_stream(&client).await? };
+    let found = if check {
+        outbox::cdc::check_stream(&client).await?
+    } else {
+        outbox::cdc::setup_stream(&client).await?
+    };
     print_line(format_args!("{name}: {}", describe(&found)));
     found.usable()?;
-    outbox::Changes::check_connection(options).await
+    outbox::cdc::Changes::check_connection(options).await
 }
 
 fn describe(found: &CdcSetup) -> String {

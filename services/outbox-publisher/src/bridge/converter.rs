@@ -161,9 +161,3 @@ fn like_jackson(json: &str) -> String {
             from (select ({json})::text as brew_json offset 0) as encoded)"
     )
 }
-
-/// Quotes `text` as an SQL string literal. Backslashes need no escaping, because a bridge's SQL functions turn
-/// `standard_conforming_strings` on.
-pub(super) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}

@@ -6,7 +6,6 @@ use crate::connector::Refusal;
 
 /// The reason why `outbox-publisher bridge` failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum BridgeError {
     /// The settings are invalid.
     #[error(transparent)]

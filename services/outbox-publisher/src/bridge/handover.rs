@@ -9,7 +9,7 @@ use tokio_postgres::{Client, types::Type};
 use super::error::BridgeError;
 use crate::{connector::options::Connector, output::print_line};
 
-/// Prints what the operator must do once the bridge's trigger has been created.
+/// Prints the operator's next steps. The bridge's trigger must exist.
 pub(super) async fn print_steps(
     client: &Client,
     connector: &Connector,

@@ -9,16 +9,18 @@ mod tables;
 
 use std::path::PathBuf;
 
-use database::ConnectionString;
 use outbox::{
-    bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample},
-    internal::{Reinstalled, Remarks, connector::captured_tables, own_schema, reinstall, review_mapping},
+    bridge::{
+        self, Bridge, ERROR_HEADER, Installed, Mapping, Reinstalled, Remarks, Sample, reinstall,
+        review_mapping,
+    },
+    connection::own_schema,
+    connector::captured_tables,
 };
-use secrecy::ExposeSecret;
 
 use crate::{
     connector::{Refusal, options::Connector, router_options::RouterOptions},
-    migrate::warn_of_hidden_tables,
+    migrate::hidden_table_warnings,
     names::new_outbox_name,
     output::{print_line, print_progress},
     settings::{Settings, SourceSettings},
@@ -27,8 +29,7 @@ pub use error::BridgeError;
 
 /// The arguments of `outbox-publisher bridge`.
 #[derive(Debug, Clone, clap::Args)]
-#[non_exhaustive]
-pub struct BridgeOptions {
+pub struct Args {
     /// Your table, with its schema if the name is ambiguous.
     #[arg(long, required_unless_present = "debezium")]
     table: Option<String>,
@@ -114,16 +115,21 @@ impl From<Expressions> for Mapping {
 ///
 /// # Errors
 /// Returns an error if the settings, the table or the mapping are unsuitable, or if a statement fails.
-pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), BridgeError> {
+pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> {
     settings.validate()?;
     let settings = settings.expand_patterns(outbox::shared::Schemas::All).await?;
     let (name, source) = select_source(&settings, options.source.as_deref())?;
-    let source = &with_schema(source, options.schema.as_deref())?;
+    let mut source = source.clone();
+    if let Some(schema) = &options.schema {
+        source
+            .set_schema(schema)
+            .map_err(|_| outbox::Error::Invalid { field: "--schema", rule: "name a schema" })?;
+    }
     let file = options.debezium.clone();
     let read = tokio::task::spawn_blocking(move || file.as_deref().map(Connector::read).transpose());
     let connector = read.await.map_err(|error| Refusal(error.to_string()))??;
-    let url = settings.direct_session(source).url;
-    let mut client = outbox::internal::connect_for_command(&url).await?;
+    let url = settings.direct_session(&source).url;
+    let mut client = outbox::connection::connect_for_command(&url).await?;
     let table = match (&options.table, &connector) {
         (None, Some(connector)) => tables::only_captured(&client, connector).await?,
         (table, _) => table.clone().unwrap_or_default(),
@@ -138,7 +144,7 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         return Ok(());
     }
 
-    if outbox::internal::connector::is_spill(&client).await? {
+    if outbox::connector::is_spill(&client).await? {
         return Err(outbox::Error::Invalid {
             field: "a bridge",
             rule: "use another ?schema= than connector mode",
@@ -191,7 +197,7 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         }
         return Ok(());
     }
-    warn_of_hidden_tables(&client, source).await?;
+    hidden_table_warnings(&client, &source).await?.iter().for_each(print_line);
     let samples = bridge.try_out(&mut client, &mapping).await?;
     let causes: Option<Vec<_>> = samples.iter().map(|sample| sample.headers.get(ERROR_HEADER)).collect();
     let parks_all = causes.and_then(|causes| Some(BridgeError::ParksEveryRow(causes.first()?.to_string())));
@@ -265,22 +271,6 @@ fn select_source<'s>(
         None => sources.first_key_value().filter(|_| sources.len() == 1),
     };
     selected.ok_or_else(|| BridgeError::Source(sources.keys().cloned().collect::<Vec<_>>().join(", ")))
-}
-
-/// Returns `source` with `schema` in its URLs, if one is given.
-fn with_schema(source: &SourceSettings, schema: Option<&str>) -> Result<SourceSettings, outbox::Error> {
-    let mut source = source.clone();
-    let Some(schema) = schema else { return Ok(source) };
-
-    for url in [&mut source.url, &mut source.direct_url] {
-        if !url.expose_secret().is_empty() {
-            let changed = ConnectionString::with_schema(url.expose_secret(), schema);
-            *url = changed
-                .map_err(|_| outbox::Error::Invalid { field: "--schema", rule: "name a schema" })?
-                .into();
-        }
-    }
-    Ok(source)
 }
 
 fn print_samples(table: &str, samples: &[Sample]) {

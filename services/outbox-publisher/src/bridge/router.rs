@@ -6,10 +6,11 @@
 
 use events::header;
 use outbox::bridge::Mapping;
+use postgres_protocol::escape::escape_literal;
 use regex::{Captures, Regex};
 
 use super::{
-    converter::{Column, Columns, SqlConverter, literal},
+    converter::{Column, Columns, SqlConverter},
     error::{BridgeError, refuse},
 };
 use crate::connector::{
@@ -53,7 +54,7 @@ pub(super) fn mapping(options: &RouterOptions, columns: &Columns) -> Result<Mapp
     for (name, column) in router.placements()? {
         match name.as_str() {
             header::EVENT_TYPE => mapping.event_type = Some(headers.text(column)?),
-            _ => pairs.push(format!("{}, {}", literal(&name), headers.text(column)?)),
+            _ => pairs.push(format!("{}, {}", escape_literal(&name), headers.text(column)?)),
         }
     }
     mapping.headers = (!pairs.is_empty()).then(|| format!("jsonb_build_object({})", pairs.join(", ")));
@@ -90,9 +91,9 @@ impl<'a> Router<'a> {
         if let ("^(?:(.*))$", Some(prefix)) = (pattern.as_str(), replacement.strip_suffix(r"\1"))
             && !prefix.contains('\\')
         {
-            return Ok(format!("{} || {route}", literal(prefix)));
+            return Ok(format!("{} || {route}", escape_literal(prefix)));
         }
-        Ok(format!("regexp_replace({route}, {}, {})", literal(&pattern), literal(&replacement)))
+        Ok(format!("regexp_replace({route}, {}, {})", escape_literal(&pattern), escape_literal(&replacement)))
     }
 
     fn payload(&self) -> Result<String, BridgeError> {

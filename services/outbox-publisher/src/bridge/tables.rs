@@ -1,6 +1,6 @@
-//! Compares the tables that a Debezium connector captures with those that have a bridge.
+//! Checks which of a Debezium connector's captured tables have a bridge.
 
-use outbox::internal::connector::captured_tables;
+use outbox::connector::captured_tables;
 use tokio_postgres::Client;
 
 use super::error::{BridgeError, refuse};

@@ -1,4 +1,4 @@
-//! Compares Brew's records with those that the connector has left in Kafka. The connector's file alone does not
+//! Compares Brew's records with the connector's latest records in Kafka. The connector's file alone does not
 //! determine them, because the Connect worker supplies the converters that the file does not name.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -7,11 +7,11 @@ use events::header;
 use futures::future::join_all;
 use messaging::{KafkaOptions, Received, admin};
 use regex::Regex;
-use relay::internal::{Data, RawRecord};
+use relay::connector::{Data, RawRecord};
 use serde_json::Value;
 
 use super::{Source, handover::Inspected, router_options::RouterOptions, sample};
-use crate::settings::Config;
+use crate::settings::Settings;
 
 pub(crate) const CONVERTER_FIX: &str = "give the file the converters that the connector really uses. If its own \
     configuration names no converter class, Connect ignores that converter's options too, so copy both the class and \
@@ -75,7 +75,7 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Without the row, only the forms are compared, with those of Brew's `examples`.
+    /// If the row is gone, this compares only the record's form with the forms of Brew's `examples`.
     fn difference(&self, examples: &[&RawRecord]) -> Option<String> {
         let examples = self.own.as_ref().map_or_else(|| examples.to_vec(), |own| vec![own]);
         let compare_form = |part: &str, sent: &[u8], read: fn(&RawRecord) -> &[u8]| {
@@ -109,14 +109,14 @@ impl Candidate {
 
 /// Reads the end of the connector's topics. It joins no consumer group, and creates no topic.
 pub(crate) async fn compare(
-    all: &Config,
+    settings: &Settings,
     name: &str,
     inspected: &mut Inspected,
 ) -> Result<Verdict, outbox::Error> {
     let Inspected { found, client } = inspected;
-    let source = &all.connectors[name];
-    let kafka = &all.base.kafka;
-    let timeout = Duration::from_millis(all.base.relay.connect_timeout_ms);
+    let source = &settings.connectors[name];
+    let kafka = &settings.kafka;
+    let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
     let sampled: BTreeSet<String> = found.topics().collect();
     let pattern = topic_pattern(source);
     let is_routed = |topic: &str| {
@@ -217,8 +217,14 @@ async fn read_tail(
     let Some((partition, range)) = filled.max_by_key(|(_, range)| range.end - range.start) else {
         return Ok(Vec::new());
     };
-    let tail = messaging::read_from(kafka, topic, (partition, range.end - TAIL_OFFSETS), TAIL_BYTES, timeout)
-        .await?;
+    let tail = messaging::reader::read_from(
+        kafka,
+        topic,
+        (partition, range.end - TAIL_OFFSETS),
+        TAIL_BYTES,
+        timeout,
+    )
+    .await?;
 
     let is_from_connector = |record: &Received| match record.header(CONNECTOR_HEADER) {
         _ if sent_id(record).is_empty() => false,

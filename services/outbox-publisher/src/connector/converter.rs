@@ -3,7 +3,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use indexmap::IndexMap;
-use relay::internal::Data;
+use relay::connector::Data;
 
 use super::{
     Refusal,

@@ -1,7 +1,7 @@
 //! `outbox-publisher --dry-run`: shows what Brew would send, and fails unless the handover would work.
 
-use outbox::internal::check_standby_names;
-use relay::internal::{Data, Event};
+use outbox::wal::check_standby_names;
+use relay::connector::{Data, Event};
 use serde_json::json;
 
 use super::{
@@ -9,22 +9,22 @@ use super::{
     comparison::{self, Verdict},
     handover::{Inspected, SampledTable, inspect_source, require_mappable},
 };
-use crate::{
-    Error,
-    doctor::problems_of,
-    output::print_line,
-    settings::{Config, schema},
-};
+use crate::{Error, doctor::problems_of, output::print_line, settings::Settings};
 
 /// Runs `outbox-publisher --dry-run`.
 ///
 /// # Errors
-/// Returns an error if Brew could not take over, would park a table's rows, or would change the form of the records.
-pub async fn dry_run(all: &Config) -> Result<(), Error> {
-    all.base.validate()?;
-    for (name, source) in &all.connectors {
-        let failed = |error| Error::Cdc(name.clone(), error);
-        let mut inspected = inspect_source(all, name).await.map_err(failed)?;
+/// Returns an error if there is no connector. Also returns one if Brew could not take over, would park a table's rows,
+/// or would change the form of the records.
+pub async fn dry_run(settings: &Settings) -> Result<(), Error> {
+    if settings.connectors.is_empty() {
+        return Err(Error::NoConnector);
+    }
+    settings.validate()?;
+
+    for (name, source) in &settings.connectors {
+        let failed = |error| Error::Source(name.clone(), error);
+        let mut inspected = inspect_source(settings, name).await.map_err(failed)?;
         for SampledTable { table, events } in &inspected.found.tables {
             let table = format!("{}.{}", table.schema, table.name);
             print_line(format_args!("would publish {table}; the records of {} of its rows:", events.len()));
@@ -36,10 +36,10 @@ pub async fn dry_run(all: &Config) -> Result<(), Error> {
         require_mappable(name, &inspected.found)?;
         check_standby_names(&inspected.client).await.map_err(failed)?;
         if !inspected.found.is_taken_over {
-            check_handover(all, name, &mut inspected).await.map_err(failed)?;
+            check_handover(settings, name, &mut inspected).await.map_err(failed)?;
         }
 
-        let schema = schema(&all.base.sources[name]).unwrap_or_default();
+        let schema = settings.sources[name].schema().unwrap_or_default();
         print_line(format_args!("Brew stores its position and unsent events in the schema {schema}"));
         print_line(match source.connector.definition().predecessor {
             None => "to switch, stop the connector, keep its slot, and run this command without --dry-run",
@@ -52,17 +52,24 @@ pub async fn dry_run(all: &Config) -> Result<(), Error> {
     Ok(())
 }
 
-async fn check_handover(all: &Config, name: &str, inspected: &mut Inspected) -> Result<(), outbox::Error> {
-    let problems = problems_of(all, name).await;
+async fn check_handover(
+    settings: &Settings,
+    name: &str,
+    inspected: &mut Inspected,
+) -> Result<(), outbox::Error> {
+    let problems = problems_of(settings, name).await;
     if !problems.is_empty() {
-        problems.iter().for_each(|text| print_line(format_args!("problem: {text}")));
+        for problem in &problems {
+            let fix = problem.fix.as_ref().map(ToString::to_string).unwrap_or_default();
+            print_line(format_args!("problem: {}: {fix}", problem.found));
+        }
         return Err(outbox::Error::NotReadyForCdc {
             what: format!("{} problem(s) found", problems.len()),
             fix: "keep the connector running until the dry run passes".to_owned(),
         });
     }
 
-    match comparison::compare(all, name, inspected).await? {
+    match comparison::compare(settings, name, inspected).await? {
         Verdict::Same(found) => print_line(found),
         Verdict::Unsure(found) => print_line(format_args!("warning: {found}; {}", comparison::UNSURE_FIX)),
         Verdict::Different(what) => {

@@ -1,54 +1,48 @@
-//! Parses a connector's file in the forms in which people save it, and resolves config providers' placeholders.
+//! Parses a connector's file, and resolves the placeholders of config providers.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-const HOW_TO_SAVE: &str =
-    "save the connector with: curl http://CONNECT:8083/connectors/NAME > connector.json";
+const FORMATS: &str = "Brew reads one connector as Kafka Connect's JSON, as a properties file, or as Strimzi's \
+    KafkaConnector YAML; save it with: curl http://CONNECT:8083/connectors/NAME > connector.json";
 
 pub(super) fn parse(content: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    let decoded = encoding_rs::Encoding::for_bom(content).map(|(encoding, _)| encoding.decode(content).0);
-    let text = decoded.unwrap_or_else(|| String::from_utf8_lossy(content)).replace("\r\n", "\n");
+    // A byte order mark is removed, and can select UTF-16.
+    let text = encoding_rs::UTF_8.decode(content).0.replace("\r\n", "\n");
+    if text.contains('\0') {
+        return Err(wrong_format("is binary, or UTF-16 without a byte order mark"));
+    }
     let mut body = text.trim_start();
     // `curl -i` prints the headers of every response, including `100 Continue` and redirects.
     while body.starts_with("HTTP/") {
         body = body.split_once("\n\n").unwrap_or_default().1.trim_start();
     }
-    let has_line = |start: &str| body.lines().any(|line| line.trim_start().starts_with(start));
-    let options = if body.starts_with('{') || is_json_after_comments(body) {
+
+    let options = if is_json(body) {
         from_json(&serde_json::from_str(body).map_err(|error| describe_json_error(body, &error))?)?
-    } else if body.starts_with("#!") || has_line("curl ") {
-        return Err(other_form("a shell script"));
-    } else if body.starts_with('[') {
-        return Err(other_form("a JSON list"));
-    } else if body.starts_with('<') {
-        return Err(other_form("an HTML or XML document"));
-    } else if has_line("kind:") {
+    } else if body.lines().any(|line| line.trim_start().starts_with("kind:")) {
         from_yaml(body)?
     } else {
-        let invalid = |error: java_properties::PropertiesError| {
-            format!("line {} is not a valid Java property", error.line_number().unwrap_or_default())
-        };
-        // Java reads such a file as Latin-1, so keep its bytes unless it has a byte order mark.
-        let has_mark = encoding_rs::Encoding::for_bom(content).is_some();
-        java_properties::read(if has_mark { text.as_bytes() } else { content })
-            .map_err(invalid)?
-            .into_iter()
-            .collect()
+        from_properties(content)?
     };
     if !options.contains_key("connector.class") && !options.contains_key("transforms") {
-        return Err(other_form("not a connector's JSON, properties or KafkaConnector YAML"));
+        return Err(wrong_format("is not the configuration of a connector"));
     }
     Ok(options.into_iter().map(|(name, value)| (name, value.trim().to_owned())).collect())
+}
+
+fn wrong_format(cause: &str) -> String {
+    format!("the file {cause}; {FORMATS}")
 }
 
 fn is_comment(text: &str) -> bool {
     ["//", "/*", "#"].iter().any(|start| text.trim_start().starts_with(start))
 }
 
-fn is_json_after_comments(body: &str) -> bool {
+/// Comments before the JSON are skipped here, so that the error can name them.
+fn is_json(body: &str) -> bool {
     let first = body.lines().map(str::trim).find(|line| !line.is_empty() && !is_comment(line));
     body.starts_with("/*") || first.is_some_and(|line| line.starts_with('{'))
 }
@@ -63,22 +57,12 @@ fn describe_json_error(body: &str, error: &serde_json::Error) -> String {
     }
 }
 
-fn other_form(what: &str) -> String {
-    format!("the file is {what}; {HOW_TO_SAVE}")
-}
-
 fn from_json(json: &Json) -> Result<BTreeMap<String, String>, String> {
     if let Some(code) = json["error_code"].as_u64() {
-        return Err(other_form(&format!("Kafka Connect's error response {code}")));
+        return Err(wrong_format(&format!("is Kafka Connect's error response {code}")));
     }
-    // `/connectors?expand=info` lists the connectors by name.
-    let listed: Vec<_> =
-        json.as_object().iter().flat_map(|all| all.values()).filter_map(|one| one.get("info")).collect();
-    let connector = match listed[..] {
-        [] => json.get("spec").unwrap_or(json),
-        [only] => only,
-        _ => return Err(other_form("a list of several connectors")),
-    };
+
+    let connector = json.get("spec").unwrap_or(json);
     let config =
         connector.get("config").unwrap_or(connector).as_object().ok_or("`config` must be an object")?;
     let text = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -87,6 +71,14 @@ fn from_json(json: &Json) -> Result<BTreeMap<String, String>, String> {
     Ok(options
         .chain(connector.get("class").map(|class| ("connector.class".to_owned(), text(class))))
         .collect())
+}
+
+/// Like Java, the parser reads the bytes as Latin-1. It follows a byte order mark by itself.
+fn from_properties(content: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    let properties = java_properties::read(content).map_err(|error| {
+        format!("line {} is not a valid Java property", error.line_number().unwrap_or_default())
+    })?;
+    Ok(properties.into_iter().collect())
 }
 
 /// Reads Strimzi's `KafkaConnector` resource.
@@ -102,7 +94,7 @@ fn from_yaml(text: &str) -> Result<BTreeMap<String, String>, String> {
     }
     match &connectors[..] {
         [only] => from_json(only),
-        _ => Err(other_form(&format!("YAML with {} KafkaConnector resources", connectors.len()))),
+        _ => Err(wrong_format(&format!("has {} KafkaConnector resources", connectors.len()))),
     }
 }
 
@@ -125,6 +117,7 @@ mod tests {
     use super::*;
 
     const JSON: &str = r#"{"name": "shop", "config": {"connector.class": "C", "tasks.max": 1}}"#;
+    const PROPERTIES: &str = "\u{feff}connector.class = C\r\ntasks.max=1\r\n";
 
     #[test]
     fn every_saved_form_of_a_connector_gives_the_same_options() {
@@ -135,10 +128,10 @@ mod tests {
             marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             marked.into(),
             format!("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nServer: x\r\n\r\n{JSON}").into(),
-            format!(r#"{{"shop": {{"info": {JSON}}}}}"#).into(),
+            PROPERTIES.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             "kind: Secret\n---\nkind: KafkaConnector\nspec:\n  class: C\n  config:\n    tasks.max: 1\n"
                 .into(),
-            "\u{feff}connector.class = C\r\ntasks.max=1\r\n".into(),
+            PROPERTIES.into(),
         ];
         let expected =
             BTreeMap::from([("connector.class".into(), "C".into()), ("tasks.max".into(), "1".into())]);
@@ -151,15 +144,17 @@ mod tests {
     fn any_other_form_is_named_with_the_command_that_saves_the_json() {
         for (content, form) in [
             (r#"{"error_code": 404, "message": "hunter2"}"#, "error response 404"),
-            ("curl -d '{\"database.password\": \"hunter2\"}' connect", "a shell script"),
-            (r#"["shop"]"#, "a JSON list"),
-            (r#"{"a": {"info": {}}, "b": {"info": {}}}"#, "several connectors"),
+            ("curl -d '{\"database.password\": \"hunter2\"}' connect", "not the configuration"),
+            (r#"["shop"]"#, "not the configuration"),
+            (r#"{"a": {"info": {}}, "b": {"info": {}}}"#, "not the configuration"),
             ("kind: Secret", "0 KafkaConnector"),
-            ("", "not a connector's JSON"),
+            ("<html>hunter2</html>", "not the configuration"),
+            ("{\0}\0", "UTF-16"),
+            ("", "not the configuration"),
         ] {
             let error = parse(content.as_bytes()).unwrap_err();
             assert!(
-                error.contains(form) && error.ends_with(HOW_TO_SAVE) && !error.contains("hunter2"),
+                error.contains(form) && error.ends_with(FORMATS) && !error.contains("hunter2"),
                 "{error}"
             );
         }

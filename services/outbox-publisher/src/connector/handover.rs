@@ -3,19 +3,14 @@
 
 use outbox::{
     SessionOptions,
-    internal::{
-        connect_as,
-        connector::{
-            Table, captured_tables, check_source, is_spill, row_filters, status, unpublished_tables,
-        },
-        own_schema,
-    },
+    connection::{connect_as, own_schema},
+    connector::{Table, captured_tables, check_source, is_spill, row_filters, status, unpublished_tables},
 };
-use relay::internal::Event;
+use relay::connector::Event;
 use tokio_postgres::Client;
 
 use super::{Source, prerequisites, sample};
-use crate::{Error, settings::Config};
+use crate::{Error, settings::Settings};
 
 /// A warning names at most this many tables.
 const LISTED_TABLES: usize = 5;
@@ -30,7 +25,7 @@ const FAILOVER_RISKS: &str = "
        and (exists (select from pg_replication_slots where slot_type = 'physical')
             or exists (select from pg_stat_replication join pg_stat_activity using (pid) where datid is null))";
 
-/// The captured tables, and what is wrong with them.
+/// The captured tables, with their problems and warnings.
 #[derive(Default)]
 pub(crate) struct Inspection {
     pub(super) tables: Vec<SampledTable>,
@@ -73,18 +68,19 @@ impl Source {
         }
         found.warnings.extend_from_slice(&self.connector.objections);
 
-        if !found.is_taken_over {
+        if found.is_taken_over {
+            outbox::install::require_current(client).await?;
+            if let Some(stream) = status(client).await?.filter(|stream| stream.slot != definition.slot) {
+                found.problems.push(format!(
+                    "this outbox belongs to the slot {}, and each connector needs its own ?schema= in the database URL",
+                    stream.slot
+                ));
+            }
+        } else {
             check_source(client, &definition).await?;
             let schema = own_schema(client, &session.url).await?.unwrap_or_default();
             found.warnings.extend(prerequisites::check(client, &definition, &schema).await?);
             found.warnings.extend(self.handover_warnings(client).await?);
-        } else if let Some(stream) = status(client).await?
-            && stream.slot != definition.slot
-        {
-            found.problems.push(format!(
-                "this outbox belongs to the slot {}, and each connector needs its own ?schema= in the database URL",
-                stream.slot
-            ));
         }
 
         let unpublished = unpublished_tables(client, &definition).await?;
@@ -157,19 +153,21 @@ pub(crate) struct Inspected {
     pub(super) client: Client,
 }
 
-pub(crate) async fn inspect_source(all: &Config, name: &str) -> Result<Inspected, outbox::Error> {
-    let session = all.base.direct_session(&all.base.sources[name]);
+pub(crate) async fn inspect_source(settings: &Settings, name: &str) -> Result<Inspected, outbox::Error> {
+    let session = settings.direct_session(&settings.sources[name]);
     let mut client = connect_as(&session, "brew").await?;
-    let found = all.connectors[name].inspect(&mut client, &session).await?;
+    let found = settings.connectors[name].inspect(&mut client, &session).await?;
     Ok(Inspected { found, client })
 }
 
 /// Refuses a first start that could not publish. A later start goes ahead, so that the slot keeps advancing. The relay
 /// reports and retries any other failure.
-pub(crate) async fn check_start(all: &Config) -> Result<(), Error> {
-    for name in all.connectors.keys() {
-        match inspect_source(all, name).await {
-            Err(error @ outbox::Error::NotReadyForCdc { .. }) => return Err(Error::Cdc(name.clone(), error)),
+pub(crate) async fn check_start(settings: &Settings) -> Result<(), Error> {
+    for name in settings.connectors.keys() {
+        match inspect_source(settings, name).await {
+            Err(error @ outbox::Error::NotReadyForCdc { .. }) => {
+                return Err(Error::Source(name.clone(), error));
+            }
             Err(_) => {}
             Ok(Inspected { found, .. }) => {
                 if !found.is_taken_over {
@@ -191,5 +189,8 @@ pub(super) fn require_mappable(name: &str, found: &Inspection) -> Result<(), Err
         return Ok(());
     }
     let fix = "correct the connector's file".to_owned();
-    Err(Error::Cdc(name.to_owned(), outbox::Error::NotReadyForCdc { what: found.problems.join("; "), fix }))
+    Err(Error::Source(
+        name.to_owned(),
+        outbox::Error::NotReadyForCdc { what: found.problems.join("; "), fix },
+    ))
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, net::Ipv6Addr, path::Path};
 
-use outbox::internal::connector::Definition;
+use outbox::connector::Definition;
 
 use super::{
     Converter, Refusal, file, refuse,
@@ -234,7 +234,7 @@ impl Connector {
             && matches!(Converter::of(self, "value.converter"), Ok(Converter::JsonWithSchema))
     }
 
-    /// Warns of what the connector does besides sending the outbox's records.
+    /// Warns about the connector's side effects, which Brew does not reproduce.
     fn warn_of_omissions(&mut self) {
         if self.get("heartbeat.action.query").is_some() {
             let warning = "Brew does not run `heartbeat.action.query`; if that query deletes old rows, \
@@ -301,7 +301,7 @@ impl Connector {
         let own_name = (!is_pgoutput).then(|| format!("{:.58}_brew", self.slot()));
 
         let fields = Fields::read(self);
-        // Without a list, Debezium captures every table, and stops at the first row of one that is no outbox.
+        // Without a list, Debezium captures every table, and stops at the first row of a table that is not an outbox.
         let required_columns = match self.get("table.include.list") {
             Some(list) if !list.is_empty() => Vec::new(),
             _ => vec![fields.route.column, fields.payload.column],
@@ -331,7 +331,7 @@ fn is_harmless_value(name: &str, in_router: &str, value: &str) -> Option<bool> {
     }
 
     Some(match name {
-        // Updates, deletes and truncations are no events anyway.
+        // Updates, deletes and truncations never become events.
         "skipped.operations" => !value.contains(['c', '$']),
         _ => {
             let (_, default) = DEFAULT_ONLY.iter().find(|(list, _)| is_listed(list, name))?;

@@ -2,10 +2,8 @@
 
 use outbox::{
     Error,
-    internal::{
-        connector::{Definition, captured_tables},
-        table_names,
-    },
+    connector::{Definition, captured_tables},
+    install::table_names,
 };
 use tokio_postgres::{Client, Row, types::Type};
 
@@ -104,7 +102,7 @@ pub(super) async fn check(
     definition: &Definition,
     schema: &str,
 ) -> Result<Vec<String>, Error> {
-    if !outbox::is_direct(client).await? {
+    if !outbox::connection::is_direct(client).await? {
         return Err(Error::NotReadyForCdc {
             what: "connector mode cannot work through a pooler".to_owned(),
             fix: "point the database URL, or direct_url, at Postgres itself".to_owned(),

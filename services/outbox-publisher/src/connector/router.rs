@@ -3,9 +3,9 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use events::header;
 use indexmap::IndexMap;
-use outbox::internal::connector::{Column, SourceRow, Table, UNKNOWN_KEY};
+use outbox::connector::{Column, SourceRow, Table, UNKNOWN_KEY};
 use regex::{Captures, Regex};
-use relay::internal::{Data, Event, RawHeader, RawRecord, Router};
+use relay::connector::{Data, Event, RawHeader, RawRecord, Router};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 

@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use outbox::{
     Error,
-    internal::connector::{EventPosition, SourceRow, Table},
+    connector::{EventPosition, SourceRow, Table},
 };
-use relay::internal::{Event, Router};
+use postgres_protocol::escape::escape_identifier;
+use relay::connector::{Event, Router};
 use time::OffsetDateTime;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -38,7 +39,7 @@ pub(super) async fn rows_with_ids(
     }
 
     let id = Fields::read(&source.connector).id;
-    let condition = format!("{} in ({})", quoted(&id.column), literals.join(", "));
+    let condition = format!("{} in ({})", escape_identifier(&id.column), literals.join(", "));
     stored_rows(source, client, table, &condition).await
 }
 
@@ -62,13 +63,13 @@ async fn stored_rows(
     table: &Table,
     condition: &str,
 ) -> Result<Vec<Event>, Error> {
-    let columns: Vec<_> = table.columns.iter().map(|column| quoted(&column.name)).collect();
+    let columns: Vec<_> = table.columns.iter().map(|column| escape_identifier(&column.name)).collect();
     let sql = format!(
         "set local bytea_output = hex; set local statement_timeout = '2s';
          select {} from {}.{} where {condition} limit {SAMPLE_ROWS}",
         columns.join(", "),
-        quoted(&table.schema),
-        quoted(&table.name)
+        escape_identifier(&table.schema),
+        escape_identifier(&table.name)
     );
     let messages = match database::session::begin(client).await?.simple_query(&sql).await {
         Err(error) if error.code().is_some() => Vec::new(),
@@ -89,8 +90,4 @@ fn route<'v>(source: &Source, table: &Table, values: impl Iterator<Item = Option
         position: EventPosition::default(),
         committed_at: OffsetDateTime::now_utc(),
     })
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use messaging::{KafkaOptions, internal::TopicGroup};
+use messaging::{KafkaOptions, admin::TopicGroup};
 
 use super::{Refusal, options::Connector, refuse, router::EventRouter, topic_groups};
 use crate::names;
@@ -52,8 +52,8 @@ impl Source {
         Ok(Self { router: Arc::new(EventRouter::new(&connector)?), topic_groups, connector })
     }
 
-    pub(crate) fn for_relay(&self) -> relay::internal::Connector {
-        relay::internal::Connector {
+    pub(crate) fn for_relay(&self) -> relay::connector::Connector {
+        relay::connector::Connector {
             definition: self.connector.definition(),
             outbox_name: names::derive(&self.default_schema()),
             router: self.router.clone(),

@@ -1,4 +1,4 @@
-//! Translates a connector's lists of schemas and tables from Java's regular expressions to those of Postgres.
+//! Translates a connector's lists of schemas and tables from Java's regular expression syntax to Postgres's.
 
 use regex::{Captures, Regex};
 

@@ -1,10 +1,10 @@
-//! Compares connector mode's records with those that the real Debezium sent for the same rows.
+//! Compares connector mode's records with the records that the real Debezium sent for the same rows.
 //! `tests/debezium/recording.rs` writes the file of records, and describes its format.
 
 use std::borrow::Cow;
 
-use outbox::internal::connector::{EventPosition, SourceRow, Table};
-use relay::internal::{Data, Router};
+use outbox::connector::{EventPosition, SourceRow, Table};
+use relay::connector::{Data, Router};
 use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
 

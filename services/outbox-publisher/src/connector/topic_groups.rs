@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use messaging::internal::TopicGroup;
+use messaging::admin::TopicGroup;
 use regex::Regex;
 
 use super::{Refusal, options::Connector, refuse};

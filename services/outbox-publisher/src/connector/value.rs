@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use indexmap::IndexMap;
-use outbox::internal::connector::Column;
+use outbox::connector::Column;
 use time::{PrimitiveDateTime, macros::format_description};
 
 #[derive(Debug, Clone, PartialEq)]

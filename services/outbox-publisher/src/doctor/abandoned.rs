@@ -1,7 +1,7 @@
 //! Reports another outbox in a source's database if it has pending rows and no publisher.
 
 use database::ConnectionString;
-use outbox::{Error, SessionOptions, internal::connect_as, shared::observe_replicas};
+use outbox::{Error, SessionOptions, connection::connect_as, replicas::observe_replicas};
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
 
@@ -37,7 +37,7 @@ pub(super) async fn check(settings: &Settings, report: &mut Report) {
         }
         checked.push(source);
 
-        report.subject = format!("sources.{name}");
+        report.subject = settings.subject(name);
         let limit = settings.direct_session(source).keepalive;
         let result = timeout(limit, check_database(settings, source, report)).await;
         if let Err(error) = result.unwrap_or(Err(Error::Silent(limit))) {
@@ -95,5 +95,8 @@ async fn is_abandoned(own: &SessionOptions, schema: &str) -> Option<bool> {
     let mut client = connect_as(&SessionOptions { url, ..own.clone() }, APPLICATION).await.ok()?;
 
     let replicas = observe_replicas(&client).await.ok()??;
-    Some(replicas.is_empty() && outbox::gauges(&mut client).await.ok()?.oldest_pending_age_s > LATE_SECONDS)
+    Some(
+        replicas.is_empty()
+            && outbox::admin::gauges(&mut client).await.ok()?.oldest_pending_age_s > LATE_SECONDS,
+    )
 }

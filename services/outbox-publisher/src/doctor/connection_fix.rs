@@ -2,8 +2,7 @@
 
 use std::{error::Error as _, io};
 
-use database::internal::UNREACHED_SCHEMA;
-use outbox::Error;
+use outbox::{Error, drift::MIGRATE};
 
 const CONNECTION_FIX: &str = "check the database URL, its login and pg_hba.conf. The server must be a \
     primary that runs Postgres 14 or later, with default_transaction_read_only off";
@@ -18,7 +17,8 @@ const READ_ONLY_FIX: &str = "if this server is a standby, point the URL at the p
 
 pub(super) fn connection_fix(error: &Error) -> &'static str {
     match error {
-        Error::Invalid { rule: UNREACHED_SCHEMA, .. } => POOLER_FIX,
+        Error::Outdated => MIGRATE,
+        Error::UnreachedSchema => POOLER_FIX,
         Error::Session(error) if refuses_options(error) => POOLER_FIX,
         Error::Session(error) if is_read_only(error) => READ_ONLY_FIX,
         _ => CONNECTION_FIX,

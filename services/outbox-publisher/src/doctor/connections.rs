@@ -2,7 +2,7 @@
 //! takes longer than all checks.
 
 use database::ConnectionString;
-use outbox::{Error, Session, SessionOptions, Settlement, internal::connect_as, shared::use_schema};
+use outbox::{Error, Session, SessionOptions, Settlement, connection::connect_as, shared::use_schema};
 use relay::Delivery;
 use secrecy::ExposeSecret;
 use tokio_postgres::Client;
@@ -99,7 +99,7 @@ impl Connections {
             false => Some(connect_as(&urls.worker, APPLICATION).await?),
         };
         let direct = connect_as(&urls.direct, APPLICATION).await?;
-        let is_worker_direct = outbox::is_direct(worker.as_ref().unwrap_or(&direct)).await?;
+        let is_worker_direct = outbox::connection::is_direct(worker.as_ref().unwrap_or(&direct)).await?;
         if !is_worker_direct {
             if source.prepared_statements && !parsed.is_some_and(|url| url.names_pooler()) {
                 let fix = "set prepared_statements = false, unless the pooler supports them (PgBouncer 1.21)";
@@ -110,7 +110,7 @@ impl Connections {
                     .problem("exactly-once delivery is set behind a pooler", "point url at Postgres itself");
             }
         }
-        let is_direct = outbox::is_direct(&direct).await?;
+        let is_direct = outbox::connection::is_direct(&direct).await?;
         if !is_direct {
             report.warning(
                 "a pooler prevents LISTEN, partition maintenance and CDC",
@@ -130,7 +130,7 @@ impl Connections {
     async fn moved_to(self, schema: &str) -> Result<Self, Error> {
         for client in self.worker.iter().chain([&self.direct]) {
             use_schema(client, schema).await?;
-            // A short lock is no problem. The caller limits the time of all checks.
+            // Wait for locks, because the caller limits the time of all checks.
             client.batch_execute("set lock_timeout = 0").await?;
         }
         Ok(self)

@@ -4,13 +4,9 @@ use std::collections::BTreeSet;
 
 use outbox::{
     Error, SessionOptions,
-    internal::{
-        check_standby_names,
-        connector::{
-            Status, check_no_other_writer, check_spill_grant, check_state_is_kept, is_spill, status,
-        },
-        own_schema,
-    },
+    connection::own_schema,
+    connector::{Status, check_no_other_writer, check_spill_grant, check_state_is_kept, is_spill, status},
+    wal::check_standby_names,
 };
 use tokio_postgres::Client;
 
@@ -22,7 +18,7 @@ use crate::{
         handover::inspect_source,
         prerequisites::is_installed,
     },
-    settings::Config,
+    settings::Settings,
 };
 
 /// Returns whether the outbox needs the other checks. It does not if the publisher's first start will install it.
@@ -47,7 +43,7 @@ pub(super) async fn check(
 
     let Some(source) = source else { return Ok(true) };
     let inspect = async {
-        outbox::Changes::check_connection(session).await?;
+        outbox::cdc::Changes::check_connection(session).await?;
         check_spill_grant(client).await?;
         source.inspect(client, session).await
     };
@@ -82,12 +78,12 @@ pub(super) async fn check_unused(client: &Client, report: &mut Report) -> Result
 }
 
 /// Before the takeover, compares Brew's records with the connector's.
-pub(super) async fn check_records(all: &Config, name: &str, report: &mut Report) -> Result<(), Error> {
-    let mut inspected = inspect_source(all, name).await?;
+pub(super) async fn check_records(settings: &Settings, name: &str, report: &mut Report) -> Result<(), Error> {
+    let mut inspected = inspect_source(settings, name).await?;
     if inspected.found.is_taken_over {
         return Ok(());
     }
-    match comparison::compare(all, name, &mut inspected).await? {
+    match comparison::compare(settings, name, &mut inspected).await? {
         Verdict::Same(found) => report.ok(found),
         Verdict::Unsure(found) => report.warning(found, comparison::UNSURE_FIX),
         Verdict::Different(found) => report.problem(found, comparison::CONVERTER_FIX),

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use messaging::{KafkaOptions, admin, read_from};
-use outbox::{Error, Progress};
+use messaging::{KafkaOptions, admin, reader::read_from};
+use outbox::{Error, lane::Progress};
 use tokio_postgres::Client;
 
 use super::{names::rename_fix, query::texts, report::Report};

@@ -4,16 +4,13 @@
 
 use std::time::Duration;
 
-use events::internal::{KafkaError, SendFailure};
+use messaging::send_failure::{KafkaError, SendFailure};
 use outbox::{
     Error,
-    bridge::Status,
-    internal::{
-        WaitingTopic, lingering_writer, overdue_partitions, pause_reason, pending_source_rows,
-        recent_kafka_problem, recent_overdue,
-        timers::{self, Timer},
-        waiting_topics,
-    },
+    admin::{WaitingTopic, lingering_writer, pause_reason, recent_kafka_problem, waiting_topics},
+    bridge::{Status, pending_source_rows},
+    maintenance::{overdue_partitions, recent_overdue},
+    timers::{self, Timer},
 };
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
@@ -55,8 +52,8 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// Reports what the publishers have found, because their retention can differ from this command's. Without a publisher,
-/// checks tomorrow's partition if the settings say that the outbox `is_maintained`.
+/// Reports the publishers' stored findings, because their retention can differ from this command's. Without a
+/// publisher, checks tomorrow's partition if the settings say that the outbox `is_maintained`.
 pub(super) async fn check_partitions(
     client: &Client,
     is_maintained: bool,
@@ -72,20 +69,24 @@ pub(super) async fn check_partitions(
 }
 
 async fn has_publisher(client: &Client) -> Result<bool, Error> {
-    Ok(!texts(client, PUBLISHER_SESSIONS).await?.is_empty() || !outbox::replicas(client).await?.is_empty())
+    Ok(!texts(client, PUBLISHER_SESSIONS).await?.is_empty()
+        || !outbox::replicas::replicas(client).await?.is_empty())
 }
 
 async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(), Error> {
     if let Some(problem) = recent_kafka_problem(client).await? {
         let found = format!("a publisher reported within the last minute: {problem}");
-        let is_waiting = outbox::gauges(client).await?.oldest_pending_age_s > PROGRESS_WAIT.as_secs_f64();
+        let is_waiting =
+            outbox::admin::gauges(client).await?.oldest_pending_age_s > PROGRESS_WAIT.as_secs_f64();
         let error = KafkaError::parse(&problem);
         match is_waiting && error != KafkaError::Throttled {
             true => report.problem(found, error.fix()),
             false => report.warning(found, error.fix()),
         }
     }
-    for WaitingTopic { topic, reason, cause } in waiting_topics(client).await? {
+    let is_refusal = |reason: &str| SendFailure::parse(reason).kafka_error().stops_partition();
+    for WaitingTopic { topic, reason } in waiting_topics(client, is_refusal).await? {
+        let cause = SendFailure::parse(&reason);
         let fix = format!("{}; the rows are then sent by themselves", cause.fix());
         match cause.kafka_error().is_denial() {
             true => report.problem(format_args!("the ACLs refuse writes to {topic}"), fix),
@@ -95,7 +96,7 @@ async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(
     let first_parked = "select least((select min(id) from outbox where parked_at is not null),
                                      (select min(outbox_id) from outbox_blocked where retry_at is null)) - 1";
     let Some(before) = client.query_typed_one(first_parked, &[]).await?.try_get(0)? else { return Ok(()) };
-    for row in outbox::parked(client, before, 1).await? {
+    for row in outbox::admin::parked(client, before, 1).await? {
         let cause = SendFailure::parse(&row.reason);
         let fix = match cause {
             SendFailure::UnmappedByBridge | SendFailure::UnmappedByConnector => cause.fix().to_owned(),
@@ -116,7 +117,7 @@ async fn check_timers(client: &Client, report: &mut Report) -> Result<(), Error>
             let fix = "remove the cause; the timer is tried again every ten seconds";
             report.problem(format_args!("the outbox refuses the timer {key:?}: {error}"), fix);
         } else if is_overdue {
-            let fix = "start a publisher of version 1.2.0 or later, or end the transaction that locks its aggregate";
+            let fix = "start a publisher, or end the transaction that locks its aggregate";
             report.problem(format_args!("the timer {key:?} is over a minute late"), fix);
         }
     }
@@ -137,14 +138,14 @@ async fn check_bridge(client: &mut Client, bridge: &Status, report: &mut Report)
 /// If the oldest pending row is older than `LATE_SECONDS`, waits for it to be published. Reports the row if it stays
 /// pending. This detects a stall even if no other check finds its cause.
 async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<(), Error> {
-    let gauges = outbox::gauges(client).await?;
+    let gauges = outbox::admin::gauges(client).await?;
     let Some(id) = gauges.first_pending.filter(|_| gauges.oldest_pending_age_s > LATE_SECONDS) else {
         return Ok(());
     };
     let deadline = Instant::now() + PROGRESS_WAIT;
     loop {
         sleep(PROGRESS_POLL).await;
-        if outbox::gauges(client).await?.first_pending != Some(id) {
+        if outbox::admin::gauges(client).await?.first_pending != Some(id) {
             return Ok(());
         }
         if !has_publisher(client).await? {

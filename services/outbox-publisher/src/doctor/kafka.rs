@@ -3,20 +3,16 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use events::topic;
-use messaging::{
-    admin,
-    internal::{InternalTopic, forbids_topic_creation, topic_settings},
-};
+use messaging::admin::{self, InternalTopic, forbids_topic_creation, topic_settings};
 use relay::Delivery;
 
 use super::report::Report;
-use crate::settings::Config;
+use crate::settings::Settings;
 
 /// With a shorter retention, a consumer's outage or restore easily outlasts its unread events.
 const MIN_RETENTION: Duration = Duration::from_secs(3600);
 
-pub(super) async fn check(all: &Config, topics: &BTreeSet<String>, report: &mut Report) {
-    let settings = &all.base;
+pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report: &mut Report) {
     let (kafka, timeout) = (&settings.kafka, Duration::from_millis(settings.relay.connect_timeout_ms));
     let existing = match admin::topics(kafka, timeout).await {
         Ok(existing) => existing,
@@ -25,22 +21,23 @@ pub(super) async fn check(all: &Config, topics: &BTreeSet<String>, report: &mut 
         }
     };
     report.ok(format_args!("connected to {}", kafka.brokers));
-    check_internal_topics(all, report).await;
+    check_internal_topics(settings, report).await;
 
     for name in topics {
         let outbox = name.strip_prefix(&topic::progress(""));
-        let expected = outbox.map(|_| topic::PROGRESS_PARTITIONS).or(all.topic_partitions.get(name).copied());
+        let expected =
+            outbox.map(|_| topic::PROGRESS_PARTITIONS).or(kafka.topic_partitions.get(name).copied());
         match (existing.get(name), expected) {
             (Some(found), Some(expected)) if *found != expected => report.problem(
                 format_args!("topic {name} has {found} partitions instead of {expected}"),
-                "correct `kafka.partitions` or `kafka.topic_partitions`, or create the topic again",
+                "correct `kafka.topic_partitions`, or create the topic again",
             ),
             // Read the topic's offsets to check that each partition leader is reachable at its advertised address.
             (Some(_), _) => match admin::offsets(kafka, name, timeout).await {
                 Ok(_) => {
                     report.ok(format_args!("topic {name} exists"));
                     if outbox.is_none() {
-                        check_settings(all, name, timeout, report).await;
+                        check_settings(settings, name, timeout, report).await;
                     }
                 }
                 Err(error) => report.problem(
@@ -59,11 +56,12 @@ pub(super) async fn check(all: &Config, topics: &BTreeSet<String>, report: &mut 
                 format_args!("topic {name} does not exist yet"),
                 "a publisher creates it, if its Kafka login may create topics",
             ),
-            _ if all.connectors.len() == settings.sources.len() && !forbids_topic_creation(kafka) => report
-                .warning(
+            _ if settings.connectors.len() == settings.sources.len() && !forbids_topic_creation(kafka) => {
+                report.warning(
                     format_args!("topic {name} does not exist yet"),
                     "create it, unless the connector's `topic.creation` options or the broker will",
-                ),
+                )
+            }
             _ => {
                 let option = outbox.map_or(format!("--topic {name}"), |outbox| format!("--outbox {outbox}"));
                 report.problem(
@@ -75,30 +73,30 @@ pub(super) async fn check(all: &Config, topics: &BTreeSet<String>, report: &mut 
     }
 }
 
-async fn check_internal_topics(all: &Config, report: &mut Report) {
-    let kafka = &all.base.kafka;
+async fn check_internal_topics(settings: &Settings, report: &mut Report) {
+    let kafka = &settings.kafka;
     if let Some(problem) = InternalTopic::Offsets.replication_problem(kafka).await {
         report.warning(problem, "do that before you start a consumer");
     }
 
-    let needs_transactions = all.base.sources.values().any(|source| source.delivery == Delivery::ExactlyOnce);
+    let needs_transactions = settings.sources.values().any(|source| source.delivery == Delivery::ExactlyOnce);
     if needs_transactions && let Some(problem) = InternalTopic::Transactions.replication_problem(kafka).await
     {
         report.problem(problem, "do that, because exactly-once delivery sends nothing until then");
     }
 }
 
-async fn check_settings(all: &Config, name: &str, timeout: Duration, report: &mut Report) {
-    let kafka = &all.base.kafka;
+async fn check_settings(settings: &Settings, name: &str, timeout: Duration, report: &mut Report) {
+    let kafka = &settings.kafka;
     let Ok(found) = topic_settings(kafka, name, timeout).await else {
         let fix = "grant the Kafka login DescribeConfigs on the topic; publishing does not need it";
         return report.warning(format_args!("the settings of topic {name} were not checked"), fix);
     };
-    let may_repeat = all.base.sources.values().any(|source| source.delivery == Delivery::AtLeastOnce);
+    let may_repeat = settings.sources.values().any(|source| source.delivery == Delivery::AtLeastOnce);
     if found.is_compacted && may_repeat {
         report.warning(
             format_args!("topic {name} is compacted, and a frozen publisher can leave a key on an old event"),
-            match all.connectors.is_empty() {
+            match settings.connectors.is_empty() {
                 true => {
                     "set delivery = \"exactly-once\" for its outbox, or run `brewctl outbox verify` regularly"
                 }

@@ -1,4 +1,7 @@
-//! `outbox-publisher doctor`: checks everything that publishing needs, and changes nothing.
+//! `doctor`: checks everything that publishing needs, and changes nothing.
+//!
+//! A check is a function that records its result in a `Report`. Call it from `run_checks` in `postgres.rs`, or from
+//! `check` in `kafka.rs`.
 
 mod abandoned;
 mod connection_fix;
@@ -22,105 +25,162 @@ use std::{
 };
 
 use futures::future::join_all;
+use outbox::admin::finding::{self, Finding, Level};
 
 use crate::{
-    output::print_progress,
-    settings::{Config, IGNORED_BROKERS_FIX},
+    progress::{PROGRESS_EVERY, Progress},
+    settings::{IGNORED_BROKERS_FIX, Settings},
 };
 use connection_fix::connection_fix;
 use outboxes::{Outbox, list_outboxes};
-use postgres::Checker;
+use postgres::{Checker, Results};
 use report::Report;
 
 /// The maximum number of outboxes that are checked at the same time. Each needs up to three connections.
 const CHECKERS: usize = 4;
-/// Progress is printed after this many outboxes. Fewer than this number are checked one after the other.
-const PROGRESS_EVERY: usize = 25;
+const SETTINGS_FIX: &str = "correct the settings file or the environment";
 
-/// Runs [`doctor`](crate::doctor()) on settings that the caller has loaded.
-pub async fn check_all(loaded: Result<Config, settings::Error>, topics: &[String], json: bool) -> usize {
+/// Check the settings, connections, schema, privileges, pooler, topics, ACLs and CDC setup.
+///
+/// Prints each problem with its fix, and exits with 1 if there is any problem. This command writes no record to
+/// Kafka, so it cannot test Write ACLs itself. If the login can see a topic but not write to it, that is reported
+/// only after Kafka has refused a publisher's write.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[group(id = "doctor")]
+pub struct Args {
+    /// Also check this topic, in addition to the topics of recent rows. Can be repeated.
+    #[arg(long)]
+    pub topic: Vec<String>,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Checks the result of [`Settings::load`], and then the Postgres and Kafka servers that it names. The topics of recent
+/// rows are checked in addition to `topics`. With many outboxes, this calls `on_progress` from time to time.
+pub async fn check(
+    settings: Result<Settings, settings::Error>,
+    topics: &[String],
+    on_progress: impl Fn(Progress) + Sync,
+) -> finding::Report {
     let mut report = Report::default();
     report.subject = "settings".to_owned();
-    let loaded = loaded.map_err(|error| error.to_string());
-    match loaded.and_then(|all| all.shared_options().map(|_| all).map_err(|error| error.to_string())) {
-        Err(why) => report.problem(why, "correct the settings file or the environment"),
-        Ok(all) => {
+    match settings {
+        Err(error) => report.problem(error, SETTINGS_FIX),
+        Ok(settings) if let Err(error) = settings.validate() => report.problem(error, SETTINGS_FIX),
+        Ok(settings) => {
             report.ok("valid");
-            if let Some(warning) = all.base.ignored_brokers() {
+            if let Some(warning) = settings.ignored_brokers() {
                 report.warning(warning, IGNORED_BROKERS_FIX);
             }
-            let declared =
-                all.topic_partitions.keys().filter(|name| !events::topic::ALL.contains(&name.as_str()));
-            let mut topics = topics.iter().chain(declared).cloned().collect();
-            check_outboxes(&all, &mut topics, &mut report).await;
-            // An unreachable database would only cost another timeout.
-            if report.problem_count() == 0 {
-                abandoned::check(&all.base, &mut report).await;
-            }
-            report.subject = "kafka".to_owned();
-            kafka::check(&all, &topics, &mut report).await;
-            // The comparison needs both Postgres and Kafka.
-            if report.problem_count() == 0 {
-                for name in all.connectors.keys() {
-                    report.subject = format!("sources.{name}");
-                    if let Err(error) = connector::check_records(&all, name, &mut report).await {
-                        report.problem(telemetry::chain(&error), connection_fix(&error));
-                    }
-                }
+            check_servers(&settings, topics, &on_progress, &mut report).await;
+        }
+    }
+    report.finish()
+}
+
+async fn check_servers(
+    settings: &Settings,
+    topics: &[String],
+    on_progress: &(dyn Fn(Progress) + Sync),
+    report: &mut Report,
+) {
+    let mut topics = topics.iter().chain(settings.kafka.topic_partitions.keys()).cloned().collect();
+    check_outboxes(settings, &mut topics, on_progress, report).await;
+    // An unreachable database would only cost another timeout.
+    if report.problem_count() == 0 {
+        abandoned::check(settings, report).await;
+    }
+
+    report.subject = "kafka".to_owned();
+    kafka::check(settings, &topics, report).await;
+
+    // The comparison needs both Postgres and Kafka.
+    if report.problem_count() == 0 {
+        for name in settings.connectors.keys() {
+            report.subject = settings.subject(name);
+            if let Err(error) = connector::check_records(settings, name, report).await {
+                report.problem(telemetry::chain(&error), connection_fix(&error));
             }
         }
     }
-    report.print(json);
-    report.problem_count()
 }
 
-/// Checks the database and the topics of the source `name`, and returns each problem with its fix.
-pub(crate) async fn problems_of(all: &Config, name: &str) -> Vec<String> {
-    let outbox = Outbox { name: name.to_owned(), source: all.base.sources[name].clone(), pattern: None };
-    let mut checker = Checker::new(all);
+/// Checks the database and the topics of the source `name`, and returns the problems.
+pub(crate) async fn problems_of(settings: &Settings, name: &str) -> Vec<Finding> {
+    let outbox = Outbox { name: name.to_owned(), source: settings.sources[name].clone(), pattern: None };
+    let mut checker = Checker::new(settings);
     checker.check(&outbox).await;
 
     let mut results = checker.finish();
-    kafka::check(all, &results.topics, &mut results.report).await;
-    results.report.into_problems()
+    kafka::check(settings, &results.topics, &mut results.report).await;
+    let mut findings = results.report.finish().findings;
+    findings.retain(|finding| finding.level == Level::Problem);
+    findings
 }
 
 /// Checks every outbox, and extends `topics` with the Kafka topics that they use. For the tenants of a pattern, reports
 /// only warnings and problems, followed by one summary line.
-async fn check_outboxes(all: &Config, topics: &mut BTreeSet<String>, report: &mut Report) {
-    let settings = &all.base;
+async fn check_outboxes(
+    settings: &Settings,
+    topics: &mut BTreeSet<String>,
+    on_progress: &(dyn Fn(Progress) + Sync),
+    report: &mut Report,
+) {
     let outboxes = list_outboxes(settings, report).await;
     let total = outboxes.len();
     let checked = AtomicUsize::new(0);
-    let check_part = async |part: &[Outbox]| {
-        let mut checker = Checker::new(all);
-        for outbox in part {
-            checker.check(outbox).await;
-            let count = checked.fetch_add(1, Relaxed) + 1;
-            if count.is_multiple_of(PROGRESS_EVERY) {
-                print_progress(format_args!("checked {count} of {total} outboxes"));
-            }
-        }
-        checker.finish()
+    let count = || {
+        let done = checked.fetch_add(1, Relaxed) + 1;
+        Progress { verb: "checked", done, total }.report_if_due(on_progress);
     };
+    // A few outboxes are checked one after the other.
     let parts = outboxes.chunks(total.div_ceil(CHECKERS).max(PROGRESS_EVERY));
+    let checks: Vec<_> = parts.map(|part| check_each(settings, part, &count)).collect();
+
     let mut unhealthy = BTreeSet::new();
     let mut identities = Vec::new();
-    for results in join_all(parts.map(check_part)).await {
+    for results in join_all(checks).await {
         report.append(results.report);
         topics.extend(results.topics);
         unhealthy.extend(results.unhealthy);
         identities.extend(results.identities);
     }
-    names::check_across_databases(&identities, report);
+    names::check_across_databases(settings, &identities, report);
 
     for name in settings.sources.keys() {
         let tenants: Vec<_> =
             outboxes.iter().filter(|outbox| outbox.pattern.as_ref() == Some(name)).collect();
         if !tenants.is_empty() {
             let healthy = tenants.iter().filter(|tenant| !unhealthy.contains(&tenant.name)).count();
-            report.subject = format!("sources.{name}");
+            report.subject = settings.subject(name);
             report.ok(format_args!("{healthy} of {} outboxes have no problem", tenants.len()));
         }
+    }
+}
+
+async fn check_each(settings: &Settings, outboxes: &[Outbox], on_checked: &(dyn Fn() + Sync)) -> Results {
+    let mut checker = Checker::new(settings);
+    for outbox in outboxes {
+        checker.check(outbox).await;
+        on_checked();
+    }
+    checker.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Inputs;
+
+    /// The check runs in a task of its own, as in the console, so its future must be `Send`.
+    #[tokio::test]
+    async fn settings_that_cannot_be_loaded_are_a_finding() {
+        let loaded = Settings::load(&Inputs { file: Some("/no/such.toml".into()), ..Inputs::default() });
+
+        let report = tokio::spawn(check(loaded, &[], |_| ())).await.unwrap();
+
+        assert_eq!(report.problem_count(), 1);
+        assert!(report.findings[0].found.contains("/no/such.toml"), "{report:?}");
     }
 }

@@ -4,7 +4,7 @@ use outbox::Error;
 use relay::Delivery;
 
 use super::{connections::Connections, outboxes::Outbox, report::Report};
-use crate::names;
+use crate::{names, settings::Settings};
 
 /// A checked outbox.
 pub(super) struct Identity {
@@ -49,12 +49,13 @@ pub(super) fn rename_fix(name: &str) -> String {
 }
 
 /// This is only a warning, because two databases that were migrated without `--name` have always shared a name.
-pub(super) fn check_across_databases(identities: &[Identity], report: &mut Report) {
+pub(super) fn check_across_databases(settings: &Settings, identities: &[Identity], report: &mut Report) {
     for (position, own) in identities.iter().enumerate() {
         let mut earlier = identities.iter().take(position);
         if let Some(other) = earlier.find(|other| other.name == own.name && other.database != own.database) {
-            report.subject = format!("sources.{}", own.source);
-            let found = format!("the outbox of sources.{} is also named {}", other.source, own.name);
+            report.subject = settings.subject(&own.source);
+            let found =
+                format!("the outbox of {} is also named {}", settings.subject(&other.source), own.name);
             report.warning(found, "give one of them another name with `brewctl outbox rename`");
         }
     }

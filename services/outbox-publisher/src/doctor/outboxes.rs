@@ -17,7 +17,7 @@ pub(super) struct Outbox {
 pub(super) async fn list_outboxes(settings: &Settings, report: &mut Report) -> Vec<Outbox> {
     let mut outboxes = Vec::new();
     for (name, source) in &settings.sources {
-        report.subject = format!("sources.{name}");
+        report.subject = settings.subject(name);
         let pattern = source.is_pattern().then(|| name.clone());
         match source.expand(name, Schemas::WithOutbox).await {
             Ok(found) if found.is_empty() => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use outbox::{Error, SlotState, internal::shell_word};
+use outbox::{Error, cdc::SlotState, shell_word};
 use relay::{Delivery, WantedMode};
 use tokio_postgres::{Client, types::Type};
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     migrate::HIDDEN_TABLE_FIX,
-    settings::{Config, Settings, SourceSettings, schema},
+    settings::{Settings, SourceSettings},
 };
 
 const OUTBOX_SCHEMA: &str = "
@@ -43,7 +43,7 @@ const TOPICS_IN_USE: &str = "
 
 /// Checks outboxes one after the other.
 pub(super) struct Checker<'s> {
-    all: &'s Config,
+    settings: &'s Settings,
     /// The connections to the previous outbox.
     connections: Option<Connections>,
     results: Results,
@@ -60,8 +60,8 @@ pub(super) struct Results {
 }
 
 impl<'s> Checker<'s> {
-    pub(super) fn new(all: &'s Config) -> Self {
-        Self { all, connections: None, results: Results::default() }
+    pub(super) fn new(settings: &'s Settings) -> Self {
+        Self { settings, connections: None, results: Results::default() }
     }
 
     pub(super) fn finish(self) -> Results {
@@ -70,13 +70,13 @@ impl<'s> Checker<'s> {
 
     pub(super) async fn check(&mut self, outbox: &Outbox) {
         let problems_before = self.results.report.problem_count();
-        self.results.report.subject = format!("sources.{}", outbox.name);
+        self.results.report.subject = self.settings.subject(&outbox.name);
         self.results.report.is_brief = outbox.pattern.is_some();
-        let limit = self.all.base.direct_session(&outbox.source).keepalive;
+        let limit = self.settings.direct_session(&outbox.source).keepalive;
         let checks = async {
             let previous = self.connections.take();
             let report = &mut self.results.report;
-            let mut connections = Connections::to(previous, &self.all.base, &outbox.source, report).await?;
+            let mut connections = Connections::to(previous, self.settings, &outbox.source, report).await?;
             self.run_checks(&mut connections, outbox).await?;
             self.connections = Some(connections);
             Ok(())
@@ -90,20 +90,25 @@ impl<'s> Checker<'s> {
     }
 
     async fn run_checks(&mut self, connections: &mut Connections, outbox: &Outbox) -> Result<(), Error> {
-        let settings = &self.all.base;
+        let settings = self.settings;
         let source = &outbox.source;
         let Results { report, topics, identities, .. } = &mut self.results;
-        let connector = self.all.connectors.get(&outbox.name);
+        let connector = settings.connectors.get(&outbox.name);
         let session = settings.direct_session(source);
-        if !connector::check(&mut connections.direct, &session, connector, topics, report).await? {
+        // On an old schema, the check of the tables reports the missing migration.
+        let is_outdated =
+            matches!(outbox::install::require_current(&connections.direct).await, Err(Error::Outdated));
+        if !is_outdated
+            && !connector::check(&mut connections.direct, &session, connector, topics, report).await?
+        {
             return Ok(());
         }
         let has_watches = watches::check(&connections.direct, &settings.kafka, report).await?;
-        if has_watches && outbox::is_inbox_only(&connections.direct).await? {
+        if has_watches && outbox::install::is_inbox_only(&connections.direct).await? {
             report.warning("there is an inbox, but no outbox", "give this database only to the console");
             return Ok(());
         }
-        if !tables::are_usable(&connections.direct, schema(source).as_deref(), report).await? {
+        if !tables::are_usable(&connections.direct, source.schema().as_deref(), report).await? {
             return Ok(());
         }
         if let Some(worker) = &connections.worker
@@ -119,7 +124,9 @@ impl<'s> Checker<'s> {
             check_ownership(client, report).await?;
             replication::check(client, connector, report).await?;
         }
-        for hidden in outbox::hidden_tables(client, &texts(client, OUTBOX_SCHEMA).await?.concat()).await? {
+        for hidden in
+            outbox::install::hidden_tables(client, &texts(client, OUTBOX_SCHEMA).await?.concat()).await?
+        {
             report.warning(hidden, HIDDEN_TABLE_FIX);
         }
         flow::check(client, report).await?;
@@ -164,19 +171,19 @@ async fn check_cdc(
         WantedMode::AsSet => texts(client, "select mode from outbox_control").await? == ["cdc"],
         mode => mode == WantedMode::Cdc,
     };
-    if !wanted && (report.is_brief || !outbox::is_direct(client).await?) {
+    if !wanted && (report.is_brief || !outbox::connection::is_direct(client).await?) {
         return Ok(());
     }
-    let mut setup = outbox::check_stream(client).await?;
+    let mut setup = outbox::cdc::check_stream(client).await?;
     // An operator's login lacks REPLICATION on purpose. A running stream shows that the publisher's login has it.
     let is_operator = !setup.may_replicate && is_read_by_another_login(client, &setup.slot).await?;
     setup.may_replicate |= is_operator;
 
     let ready = async {
         setup.usable()?;
-        outbox::internal::check_standby_names(client).await?;
+        outbox::wal::check_standby_names(client).await?;
         if !is_operator {
-            outbox::Changes::check_connection(&settings.direct_session(source)).await?;
+            outbox::cdc::Changes::check_connection(&settings.direct_session(source)).await?;
         }
         Ok(())
     };

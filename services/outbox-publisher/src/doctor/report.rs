@@ -1,22 +1,22 @@
-//! Collects and prints the results of `doctor`'s checks. Each result is a pass, a warning or a problem.
+//! Collects the results of `doctor`'s checks. Each result is a pass, a warning or a problem.
 
 use std::fmt::Display;
 
-use outbox::internal::{Drift, Finding, Level};
-
-use crate::output::print_line;
+use outbox::{
+    admin::finding::{self, Advice, Finding, Level},
+    drift::Drift,
+};
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// What is currently being checked, such as `kafka` or `sources.orders`. Each new result is labelled with this
-    /// value.
+    /// The subject of each new result, such as `kafka` or `sources.orders`.
     pub(super) subject: String,
     /// While this is set, checks that pass are not recorded.
     pub(super) is_brief: bool,
     /// Whether `doctor` has already timed out while waiting for a row to be published. After one timeout, it does not
     /// wait for the rows of other stuck outboxes.
     pub(super) has_waited: bool,
-    findings: Vec<Finding>,
+    recorded: finding::Report,
 }
 
 impl Report {
@@ -30,12 +30,12 @@ impl Report {
     /// Records a warning and its fix. A warning does not make `doctor` fail, so use it only for a condition that does
     /// not prevent publishing.
     pub(super) fn warning(&mut self, found: impl Display, fix: impl Display) {
-        self.push(Level::Warning, found, Some(fix.to_string()));
+        self.push(Level::Warning, found, Some(fix.to_string().into()));
     }
 
     /// Records a problem and its fix. Any problem makes `doctor` exit with status 1.
     pub(super) fn problem(&mut self, found: impl Display, fix: impl Display) {
-        self.push(Level::Problem, found, Some(fix.to_string()));
+        self.push(Level::Problem, found, Some(fix.to_string().into()));
     }
 
     /// Records `drift` as a problem, or as a warning if it is harmless.
@@ -43,7 +43,7 @@ impl Report {
         self.push(
             if drift.is_harmless { Level::Warning } else { Level::Problem },
             drift,
-            Some(drift.fix.clone()),
+            Some(drift.fix.as_str().into()),
         );
     }
 
@@ -52,25 +52,25 @@ impl Report {
         self.push(finding.level, finding.found, finding.fix);
     }
 
-    /// Adds the results of `other` after those of this report.
+    /// Appends the results of another report.
     pub(super) fn append(&mut self, other: Self) {
-        self.findings.extend(other.findings);
+        self.recorded.findings.extend(other.recorded.findings);
     }
 
-    fn push(&mut self, level: Level, found: impl Display, fix: Option<String>) {
-        self.findings.push(Finding { level, subject: self.subject.clone(), found: found.to_string(), fix });
+    fn push(&mut self, level: Level, found: impl Display, fix: Option<Advice>) {
+        self.recorded.findings.push(Finding {
+            level,
+            subject: self.subject.clone(),
+            found: found.to_string(),
+            fix,
+        });
     }
 
     pub(super) fn problem_count(&self) -> usize {
-        self.findings.iter().filter(|finding| finding.level == Level::Problem).count()
+        self.recorded.problem_count()
     }
 
-    pub(super) fn into_problems(self) -> Vec<String> {
-        let problems = self.findings.into_iter().filter(|finding| finding.level == Level::Problem);
-        problems.map(|problem| format!("{}: {}", problem.found, problem.fix.unwrap_or_default())).collect()
-    }
-
-    pub(super) fn print(&self, json: bool) {
-        print_line(Finding::format_all(&self.findings, json));
+    pub(super) fn finish(self) -> finding::Report {
+        self.recorded
     }
 }

@@ -2,8 +2,10 @@
 
 use outbox::{
     Error,
-    internal::{Drift, MIGRATE, Part, drift, missing_grants, shell_word, table_names},
+    drift::{Drift, MIGRATE, Part, drift},
+    install::{missing_grants, table_names},
     shared::outbox_outside_search_path,
+    shell_word,
 };
 use tokio_postgres::{Client, types::Type};
 
@@ -32,14 +34,14 @@ pub(super) async fn are_usable(
     schema: Option<&str>,
     report: &mut Report,
 ) -> Result<bool, Error> {
-    if outbox::is_inbox_only(client).await? {
+    if outbox::install::is_inbox_only(client).await? {
         drift(client).await?.iter().for_each(|drift| report.drift(drift));
         let fix =
             format!("a database that only consumes needs no publisher; to add an outbox, run {MIGRATE}");
         report.problem("there is an inbox, but no outbox in the search path", fix);
         return Ok(false);
     }
-    if outbox::has_foreign_table(client).await? {
+    if outbox::install::has_foreign_table(client).await? {
         report.problem("Brew did not create the table outbox", format_args!("{MIGRATE} --adopt"));
         return Ok(false);
     }
@@ -56,11 +58,13 @@ pub(super) async fn are_usable(
     if !report_drift(&drift, report) || !has_table || !has_grants(client, report).await? {
         return Ok(false);
     }
-    if let Err(error) = outbox::check_fixed_rows(client).await {
+    if let Err(error) = outbox::install::check_fixed_rows(client).await {
         report.problem(format_args!("{}; {POSSIBLE_LOSS}", telemetry::chain(&error)), MIGRATE);
         return Ok(false);
     }
-    if let [first, ..] = outbox::missing_migrations(client, &outbox::migrations("any")).await?.as_slice() {
+    if let [first, ..] =
+        outbox::install::missing_migrations(client, &outbox::migrations("any")).await?.as_slice()
+    {
         report.problem(
             format_args!("migration {first} is missing, or this login cannot read the history"),
             MIGRATE,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use inbox::internal::watches;
-use messaging::{KafkaOptions, internal::topic_settings};
+use inbox::{Schema, watches};
+use messaging::{KafkaOptions, admin::topic_settings};
 use outbox::Error;
 use tokio_postgres::Client;
 
@@ -13,8 +13,12 @@ use super::report::Report;
 const MIN_RETENTION: Duration = Duration::from_hours(3 * 24);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns whether the database has a watch that this login may read.
+/// Returns whether the database has a current inbox with a watch that this login may read.
 pub(super) async fn check(client: &Client, kafka: &KafkaOptions, report: &mut Report) -> Result<bool, Error> {
+    if Schema::read(client).await? != Schema::Current {
+        return Ok(false);
+    }
+
     let watches = watches::all(client).await?;
     for watch in &watches {
         for topic in &watch.registration.topics {

@@ -1,10 +1,13 @@
 //! The advice of `migrate --adopt` for a table that it does not adopt.
 
-use outbox::internal::{self, shell_word};
+use outbox::{
+    bridge::{Guess, guesses},
+    shell_word,
+};
 use tokio_postgres::Client;
 
-use super::args::MigrateOptions;
-use crate::settings::{Settings, schema};
+use super::args::Args;
+use crate::settings::Settings;
 
 /// The bridge's mapping for a table that could be adopted.
 const SIX_COLUMNS: &str = "--key aggregate_id --topic topic --payload payload --id id \
@@ -12,24 +15,40 @@ const SIX_COLUMNS: &str = "--key aggregate_id --topic topic --payload payload --
 const QUALIFIED_TABLE: &str =
     "select format('%s.outbox', relnamespace::regnamespace) from pg_class where oid = 'outbox'::regclass";
 
+const ANY_TABLE: &str =
+    "`outbox-publisher bridge` can publish from a table of any name and shape; see its --help";
+
 /// Returns the options with which `bridge` selects the source `name`, and gives Brew's outbox a schema and its name.
 /// Each option starts with a space.
 pub(super) async fn bridge_selection(
     client: &Client,
     settings: &Settings,
     name: &str,
-    options: &MigrateOptions,
+    args: &Args,
 ) -> Result<String, outbox::Error> {
-    let needs_schema = schema(&settings.sources[name]).is_none() || outbox::has_foreign_table(client).await?;
+    let needs_schema =
+        settings.sources[name].schema().is_none() || outbox::install::has_foreign_table(client).await?;
     let flags = [
         ("--source", (settings.sources.len() > 1).then_some(name)),
         ("--schema", needs_schema.then_some("brew")),
-        ("--name", options.name.as_deref()),
+        ("--name", args.name.as_deref()),
     ];
     Ok(flags
         .into_iter()
         .filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_word(value?))))
         .collect())
+}
+
+/// Lists the `differences` that prevent an adoption, and suggests a bridge instead.
+pub(super) async fn unsuitable_table(
+    client: &mut Client,
+    mut differences: Vec<String>,
+    selection: &str,
+) -> Result<String, outbox::Error> {
+    let guesses = guesses(client).await?;
+    differences.extend(guesses.iter().map(|guess| suggest(guess, selection)));
+    differences.extend(guesses.is_empty().then(|| ANY_TABLE.to_owned()));
+    Ok(format!("the table outbox cannot be adopted:\n  {}", differences.join("\n  ")))
 }
 
 /// Explains why an adoptable table was left alone. A trigger on Brew's table could lock the aggregate for its writer,
@@ -49,7 +68,7 @@ pub(super) async fn unconfirmed_adoption(client: &Client, selection: &str) -> Re
 }
 
 /// Returns a message that suggests a `bridge` command, quoted for a POSIX shell.
-pub(super) fn suggest(guess: &internal::Guess, selection: &str) -> String {
+fn suggest(guess: &Guess, selection: &str) -> String {
     let unused = match guess.unused_columns.join(", ") {
         columns if columns.is_empty() => columns,
         columns => format!("the guess ignores {columns}; extend --pending if one of them excludes a row\n  "),

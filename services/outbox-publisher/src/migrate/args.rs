@@ -1,9 +1,9 @@
 //! The command line of `migrate`.
 
-/// The arguments of `outbox-publisher migrate`.
+/// Create, upgrade or repair the outbox tables and bridges in every source database.
 #[derive(Debug, Clone, Default, clap::Args)]
-#[non_exhaustive]
-pub struct MigrateOptions {
+#[group(id = "migrate")]
+pub struct Args {
     /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
     ///
     /// A number is appended to the default name, and to a tenant's name, if another outbox of the database has it.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use outbox::internal::shell_word;
+use outbox::shell_word;
 use serde_json::Value;
 
 use crate::{

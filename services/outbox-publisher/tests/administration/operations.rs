@@ -26,7 +26,7 @@ pub(crate) enum Step {
     Write,
     Publish,
     /// Runs `doctor`, and applies its fixes. Every cell does this after its last write but one. An operation needs this
-    /// step only if no fix could undo the harm of what follows, such as the order of events that were already appended.
+    /// step only if no fix could undo the later harm, such as the order of events that were already appended.
     Doctor,
 }
 

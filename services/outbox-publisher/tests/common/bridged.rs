@@ -49,7 +49,7 @@ impl Bridged {
 
     /// Connects with Brew's schema as the search path.
     pub(crate) async fn outbox(&self) -> Client {
-        outbox::internal::connect_for_command(&self.url).await.unwrap()
+        outbox::connection::connect_for_command(&self.url).await.unwrap()
     }
 
     /// Runs `outbox-publisher`, using a shell to split `arguments`. Returns the program's output: as `Ok` if it

@@ -42,7 +42,7 @@ impl Captured {
         fixture
     }
 
-    /// Writes the connector's file. In `options`, `@` stands for the router's prefix.
+    /// Writes the connector's file. In `options`, `@` abbreviates the router's prefix.
     pub(crate) fn configure(&self, options: &str) {
         let properties = format!(
             "plugin.name=pgoutput
@@ -111,7 +111,9 @@ impl Captured {
     }
 
     pub(crate) async fn records(&self) -> Vec<Received> {
-        messaging::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(30)).await.unwrap()
+        messaging::reader::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(30))
+            .await
+            .unwrap()
     }
 
     pub(crate) async fn spilled(&self) -> i64 {

@@ -150,7 +150,9 @@ impl Stage {
     /// assertions must hold after any injected fault.
     pub(crate) async fn assert_delivered(&self) -> History {
         let records =
-            messaging::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(60)).await.unwrap();
+            messaging::reader::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(60))
+                .await
+                .unwrap();
         let history = history(&records);
         let ids =
             "select coalesce(array_agg(id order by id), '{}') from outbox where published_at is not null";
@@ -254,9 +256,9 @@ pub(crate) async fn switch_modes(stage: Stage, times: u32) -> (usize, usize) {
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
     let mut control = stage.database.client().await;
     for round in 1..=times {
-        let mode = if round % 2 == 1 { outbox::Mode::Cdc } else { outbox::Mode::Polling };
+        let mode = if round % 2 == 1 { outbox::cdc::Mode::Cdc } else { outbox::cdc::Mode::Polling };
         testkit::set_mode(&mut control, mode).await;
-        let streamed = i64::from(mode == outbox::Mode::Cdc) * 64;
+        let streamed = i64::from(mode == outbox::cdc::Mode::Cdc) * 64;
         let shards = "select count(*) from outbox_shard where streamed";
         let switched = async || {
             // Keep inserting events until the switch is complete.

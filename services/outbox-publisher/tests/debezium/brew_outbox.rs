@@ -28,7 +28,7 @@ async fn append(stage: &Stage) {
 }
 
 async fn read(stage: &Stage) -> Vec<Received> {
-    messaging::read_all(&stage.kafka, &stage.topic, Duration::from_secs(60)).await.unwrap()
+    messaging::reader::read_all(&stage.kafka, &stage.topic, Duration::from_secs(60)).await.unwrap()
 }
 
 /// A record's partition, key, value and headers.
@@ -46,7 +46,7 @@ fn id_and_content(record: &Received) -> (String, Content) {
 async fn debezium_and_brew_send_the_same_records_for_the_same_rows() {
     let stage = Stage::polling(testkit::kafka()).await;
     let client = stage.database.client().await;
-    outbox::setup_stream(&client).await.unwrap();
+    outbox::cdc::setup_stream(&client).await.unwrap();
     let slot = "select pg_create_logical_replication_slot('brew_debezium', 'pgoutput')";
     client.batch_execute(slot).await.unwrap();
     // Write the rows before the Debezium connector starts. The connector still reads them, because it starts at the

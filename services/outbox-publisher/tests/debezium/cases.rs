@@ -6,7 +6,7 @@ use crate::connect::connector_properties;
 pub(crate) struct Case {
     pub(crate) name: &'static str,
     pub(crate) payload_type: &'static str,
-    /// Further options. `@` stands for `transforms.outbox.`.
+    /// Further options. `@` abbreviates `transforms.outbox.`.
     pub(crate) options: &'static str,
 }
 

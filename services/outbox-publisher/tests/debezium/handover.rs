@@ -41,8 +41,8 @@ async fn no_event_is_lost_or_reordered_in_a_handover_from_debezium_to_brew_and_b
             steps.lines().map(str::trim).filter(|line| line.starts_with("select")).collect();
         until("the slot to pass the trigger's commit", async || is_true(queries[0]).await).await;
         drop(debezium);
-        let decider = outbox::Decider { who: "a test", why: "handover" };
-        assert!(outbox::pause(&mut outbox, false, decider).await.unwrap());
+        let decider = database::Decider { who: "a test", why: "handover" };
+        assert!(outbox::admin::pause(&mut outbox, false, decider).await.unwrap());
         until("the slot to be dropped", async || application.batch_execute(queries[1]).await.ok()).await;
         fixture.until_written(200).await;
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use outbox::internal::connector::{Definition, captured_tables};
+use outbox::connector::{Definition, captured_tables};
 use serde_json::{Value as Json, json};
 use tokio_postgres::{Client, SimpleQueryMessage};
 

@@ -109,15 +109,15 @@ async fn streamed_and_spilled_records_equal_debeziums_for_every_supported_option
             fixture.url = format!("{}?schema={way}_{}", fixture.database.url, case.name);
             let drain = format!("--exit-when-drained --debezium {}", file(case, way).display());
             if way == "spilled" {
-                let decider = outbox::Decider { who: "a test", why: "to spill" };
+                let decider = database::Decider { who: "a test", why: "to spill" };
                 fixture.run("migrate").await.unwrap();
-                outbox::pause(&mut fixture.outbox().await, true, decider).await.unwrap();
+                outbox::admin::pause(&mut fixture.outbox().await, true, decider).await.unwrap();
                 fixture.run(&drain).await.unwrap();
-                outbox::pause(&mut fixture.outbox().await, false, decider).await.unwrap();
+                outbox::admin::pause(&mut fixture.outbox().await, false, decider).await.unwrap();
             }
             fixture.run(&drain).await.unwrap();
             assert_eq!(
-                outbox::status(&fixture.outbox().await).await.unwrap().total > 0,
+                outbox::admin::status(&fixture.outbox().await).await.unwrap().total > 0,
                 way == "spilled",
                 "{}",
                 case.name

@@ -19,7 +19,7 @@ async fn stage_on(server: &Server) -> Stage {
 async fn a_hundred_switches_between_polling_and_cdc_cause_no_loss_or_duplicates() {
     let times = env_number("BREW_SWITCHES").unwrap_or(100);
     let stage = Stage::polling(testkit::kafka()).await;
-    outbox::setup_stream(&stage.database.client().await).await.unwrap();
+    outbox::cdc::setup_stream(&stage.database.client().await).await.unwrap();
     let (events, repeats) = switch_modes(stage, u32::try_from(times).unwrap()).await;
     eprintln!("{times} switches, {events} events, {repeats} repeats");
     assert_eq!(repeats, 0, "a switch must finish the batches in flight");

@@ -82,9 +82,10 @@ async fn memory_stays_under_128_mb_with_a_million_rows_and_with_large_rows() {
     fixture.execute(&insert("'1'", 1_000_000)).await;
     fixture.execute(&large).await;
     let publisher = fixture.publisher(&[]);
-    let ends = messaging::Ends::of(&fixture.kafka, &fixture.topic, std::time::Duration::from_secs(30))
-        .await
-        .unwrap();
+    let ends =
+        messaging::reader::Ends::of(&fixture.kafka, &fixture.topic, std::time::Duration::from_secs(30))
+            .await
+            .unwrap();
     let until_sent = async |count| {
         testkit::until("records", async || (ends.sum().await.unwrap() >= count).then_some(())).await
     };

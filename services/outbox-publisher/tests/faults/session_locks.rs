@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use outbox::{Leader, Session, SessionOptions};
+use outbox::{Session, SessionOptions, cdc::Leader};
 use testkit::{Proxy, TestDatabase, until};
 
 use crate::{captured::Captured, common::Stage, support::SHORT_TIMEOUTS};

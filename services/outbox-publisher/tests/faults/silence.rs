@@ -1,4 +1,4 @@
-//! A proxy loses its Postgres connections, and keeps those of its clients open. The publishers use their default
+//! A proxy loses its Postgres connections, and keeps its client connections open. The publishers use their default
 //! timeouts, and writers keep inserting. The cases run side by side, because they mostly wait.
 
 use std::time::Duration;

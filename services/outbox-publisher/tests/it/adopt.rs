@@ -149,17 +149,19 @@ async fn partition_maintenance_keeps_adopted_rows_until_an_operator_allows_their
     assert!(run(&url, "migrate --adopt").await.unwrap().contains("already Brew's"));
 
     let timeout = Duration::from_secs(10);
-    let options = outbox::MaintenanceOptions {
+    let options = outbox::maintenance::MaintenanceOptions {
         days_ahead: 2,
         retention: Some(Duration::ZERO),
         lock_timeout: timeout,
+        max_lock_timeout: Duration::ZERO,
+        utc_hour: None,
         statement_timeout: timeout,
     };
-    assert_eq!(outbox::maintain_partitions(&mut client, options).await.unwrap().pruned, []);
-    outbox::adopt::allow_pruning(&mut client, outbox::Decider { who: "a test", why: "archived" })
+    assert_eq!(outbox::maintenance::maintain_partitions(&mut client, options).await.unwrap().pruned, []);
+    outbox::install::adopt::allow_pruning(&mut client, database::Decider { who: "a test", why: "archived" })
         .await
         .unwrap();
-    assert_eq!(outbox::maintain_partitions(&mut client, options).await.unwrap().pruned[0].1, 1);
+    assert_eq!(outbox::maintenance::maintain_partitions(&mut client, options).await.unwrap().pruned[0].1, 1);
 }
 
 /// Like Hibernate, each writer inserts its event before it locks the business row.

@@ -16,7 +16,9 @@ async fn binary_payloads_reach_kafka_unchanged_in_every_mode() {
         let append = format!("select outbox_append_bytes('a', '{}', $1, 'application/avro')", stage.topic);
         let refused = client.execute(&append, &[&vec![1_u8]]).await.unwrap_err();
         assert!(refused.as_db_error().unwrap().hint().unwrap().contains("enable-binary"));
-        outbox::enable_binary(&mut client, outbox::Decider { who: "a test", why: "upgraded" }).await.unwrap();
+        outbox::admin::enable_binary(&mut client, database::Decider { who: "a test", why: "upgraded" })
+            .await
+            .unwrap();
         let refused = client.execute(&append, &[&vec![1_u8; 700_001]]).await.unwrap_err();
         assert!(refused.as_db_error().unwrap().message().contains("at most 700000 bytes"));
 

@@ -1,4 +1,4 @@
-//! Brew beside transactions that keep the outbox in use.
+//! Tests Brew while overlapping transactions keep the outbox in use.
 
 use std::{path::Path, time::Duration};
 
@@ -23,7 +23,7 @@ fn brewctl() -> String {
     Path::new(PROGRAM).with_file_name("brew").to_str().unwrap().to_owned()
 }
 
-/// Runs `work` beside overlapping writers, which each commit `delay_ms` after their append. Panics if an append fails.
+/// Runs `work` concurrently with writers, which each commit `delay_ms` after their append. Panics if an append fails.
 /// Returns the number of their events.
 async fn beside_writers(stage: &Stage, delay_ms: u32, work: impl Future<Output = ()>) -> usize {
     let stop = CancellationToken::new();

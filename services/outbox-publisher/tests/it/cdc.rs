@@ -150,7 +150,7 @@ async fn cdc_loses_no_event_if_the_publisher_is_killed_partway_through_a_large_t
 #[tokio::test]
 async fn every_event_is_published_once_and_in_order_across_switches_between_polling_and_cdc() {
     let stage = Stage::polling(testkit::kafka()).await;
-    outbox::setup_stream(&stage.database.client().await).await.unwrap();
+    outbox::cdc::setup_stream(&stage.database.client().await).await.unwrap();
     let (events, repeats) = switch_modes(stage, 6).await;
     assert!(events > 1200, "{events}");
     assert_eq!(repeats, 0, "a switch must finish the batches in flight");
@@ -166,8 +166,8 @@ async fn polling_continues_while_the_switch_to_cdc_waits_for_an_open_transaction
     let writer = stage.database.client().await;
     writer.batch_execute("begin; select pg_current_xact_id()").await.unwrap();
     let (mut switching, observer) = (stage.database.client().await, stage.database.client().await);
-    outbox::setup_stream(&switching).await.unwrap();
-    let switch = tokio::spawn(async move { testkit::set_mode(&mut switching, outbox::Mode::Cdc).await });
+    outbox::cdc::setup_stream(&switching).await.unwrap();
+    let switch = tokio::spawn(async move { testkit::set_mode(&mut switching, outbox::cdc::Mode::Cdc).await });
     let slots = format!("select count(*) from pg_replication_slots where {SLOT}");
     testkit::until("the slot creation to start", async || (stage.number(&slots).await == 1).then_some(()))
         .await;
@@ -176,7 +176,7 @@ async fn polling_continues_while_the_switch_to_cdc_waits_for_an_open_transaction
         stage.until_published().await;
     }
     assert!(!switch.is_finished(), "the switch must wait for the open transaction");
-    assert_eq!(outbox::mode(&observer).await.unwrap(), outbox::Mode::Polling);
+    assert_eq!(outbox::cdc::mode(&observer).await.unwrap(), outbox::cdc::Mode::Polling);
     writer.batch_execute("commit").await.unwrap();
     switch.await.unwrap();
     stage.until_streaming().await;
@@ -196,7 +196,7 @@ async fn publisher_cleans_up_the_cdc_state_after_a_switch_to_polling() {
     testkit::stream(&stage.database).await;
     let slots = format!("select count(*) from pg_replication_slots where {SLOT}");
     assert_eq!(stage.number(&slots).await, 1);
-    testkit::set_mode(&mut stage.database.client().await, outbox::Mode::Polling).await;
+    testkit::set_mode(&mut stage.database.client().await, outbox::cdc::Mode::Polling).await;
     let publisher = stage.publisher(&[]);
     testkit::until("the slot to be dropped", async || (stage.number(&slots).await == 0).then_some(())).await;
     stage.append(100, 10).await;
@@ -239,11 +239,11 @@ async fn exit_when_drained_flag_stops_a_cdc_publisher_if_the_outbox_is_paused() 
     let stage = Stage::cdc(testkit::kafka()).await;
     stage.append(100, 10).await;
     let mut client = stage.database.client().await;
-    let ada = outbox::Decider { who: "ada", why: "maintenance" };
-    outbox::pause(&mut client, true, ada).await.unwrap();
+    let ada = database::Decider { who: "ada", why: "maintenance" };
+    outbox::admin::pause(&mut client, true, ada).await.unwrap();
     stage.drain().await;
     assert_eq!(stage.pending().await, 100);
-    outbox::pause(&mut client, false, ada).await.unwrap();
+    outbox::admin::pause(&mut client, false, ada).await.unwrap();
     stage.drain().await;
     assert_eq!(stage.assert_delivered().await.ids.len(), 100);
 }
@@ -270,8 +270,8 @@ async fn cdc_publishes_blocked_rows_in_order_after_the_parked_row_ahead_of_them_
     let others = "select count(*) from outbox where published_at is null";
     testkit::until("the other aggregates", async || (stage.number(others).await == 11).then_some(())).await;
     let id = stage.number(parked).await;
-    let decider = outbox::Decider { who: "a test", why: "too large" };
-    outbox::decide(&mut client, outbox::Action::Discard, id, decider, false).await.unwrap();
+    let decider = database::Decider { who: "a test", why: "too large" };
+    outbox::admin::decide(&mut client, outbox::admin::Action::Discard, id, decider, false).await.unwrap();
     stage.append(100, 10).await;
     let rest = "select count(*) from outbox where published_at is null and discarded_at is null";
     testkit::until("all rows to be published", async || (stage.number(rest).await == 0).then_some(())).await;
@@ -285,8 +285,9 @@ async fn cdc_publishes_blocked_rows_in_order_after_the_parked_row_ahead_of_them_
 async fn setup_cdc_command_can_check_create_and_remove_the_publication() {
     let stage = Stage::polling(testkit::kafka()).await;
     let mut client = stage.database.client().await;
-    let decider = outbox::Decider { who: "a test", why: "" };
-    let refused = outbox::set_mode(&mut client, outbox::Mode::Cdc, decider).await.unwrap_err().to_string();
+    let decider = database::Decider { who: "a test", why: "" };
+    let refused =
+        outbox::cdc::set_mode(&mut client, outbox::cdc::Mode::Cdc, decider).await.unwrap_err().to_string();
     assert!(refused.contains("publication") && refused.contains("setup-cdc"), "{refused}");
     let url = [("BREW__SOURCES__SHOP__URL", stage.database.url.as_str())];
     let run = async |arguments: &[&str]| {
@@ -299,7 +300,7 @@ async fn setup_cdc_command_can_check_create_and_remove_the_publication() {
     let (succeeded, output) = run(&["setup-cdc"]).await;
     assert!(succeeded && output.contains("a publisher creates it when it starts streaming"), "{output}");
     assert!(run(&["setup-cdc", "--check"]).await.0);
-    assert!(outbox::set_mode(&mut client, outbox::Mode::Cdc, decider).await.unwrap());
+    assert!(outbox::cdc::set_mode(&mut client, outbox::cdc::Mode::Cdc, decider).await.unwrap());
     let misconfigure = "alter publication brew_outbox set (publish = 'insert, update')";
     client.batch_execute(misconfigure).await.unwrap();
     let (succeeded, output) = run(&["setup-cdc", "--check"]).await;

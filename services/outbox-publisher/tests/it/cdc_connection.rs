@@ -113,12 +113,12 @@ async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replicat
     stage.append(300, 50).await;
     stage.until_published().await;
     terminate(publisher).await;
-    assert_eq!(outbox::mode(&stage.database.client().await).await.unwrap(), outbox::Mode::Polling);
+    assert_eq!(outbox::cdc::mode(&stage.database.client().await).await.unwrap(), outbox::cdc::Mode::Polling);
     let (succeeded, stderr) = run(&["setup-cdc"]).await;
     assert!(!succeeded && stderr.contains(&format!("ALTER ROLE \"{login}\" REPLICATION")), "{stderr}");
     // If an operator sets the mode to CDC in the database, the publisher keeps polling. It starts reading the WAL once
     // its login role has REPLICATION.
-    testkit::set_mode(&mut stage.database.client().await, outbox::Mode::Cdc).await;
+    testkit::set_mode(&mut stage.database.client().await, outbox::cdc::Mode::Cdc).await;
     let publisher = stage.publisher(&[]);
     stage.append(300, 50).await;
     stage.until_published().await;
@@ -146,7 +146,7 @@ async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replicat
     // Without REPLICATION, the publisher cannot drop the slot, and `outbox_shard.streamed` still reserves the shards
     // for CDC. The switch to polling must work anyway.
     admin.batch_execute(&format!("alter role {login} noreplication")).await.unwrap();
-    testkit::set_mode(&mut stage.database.client().await, outbox::Mode::Polling).await;
+    testkit::set_mode(&mut stage.database.client().await, outbox::cdc::Mode::Polling).await;
     let publisher = stage.publisher(&[]);
     stage.append(300, 50).await;
     stage.until_published().await;

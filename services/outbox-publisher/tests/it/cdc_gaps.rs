@@ -30,7 +30,7 @@ async fn cdc_keeps_events_in_order_if_the_publication_is_recreated_while_no_publ
         stage.database.execute(remove).await;
         stage.append(10, 5).await;
         stage.database.execute("drop publication if exists brew_outbox").await;
-        outbox::setup_stream(&stage.database.client().await).await.unwrap();
+        outbox::cdc::setup_stream(&stage.database.client().await).await.unwrap();
         stage.append(10, 5).await;
         assert_eq!(stage.finish([stage.publisher(&[])]).await.ids.len(), 40, "{remove}");
     }
@@ -135,7 +135,7 @@ async fn cdc_recreates_the_replication_slot_if_postgres_cannot_decode_the_retain
     let client = stage.database.client().await;
     client.batch_execute("drop publication brew_outbox").await.unwrap();
     stage.append(300, 50).await;
-    outbox::setup_stream(&client).await.unwrap();
+    outbox::cdc::setup_stream(&client).await.unwrap();
     let recreated_at = stage.number("select (pg_current_wal_lsn() - '0/0')::bigint").await;
     let publisher = stage.publisher(&[]);
     let advanced = format!(

@@ -10,10 +10,12 @@ use crate::{
     support::{first_fix, run},
 };
 
-const MAINTENANCE: outbox::MaintenanceOptions = outbox::MaintenanceOptions {
+const MAINTENANCE: outbox::maintenance::MaintenanceOptions = outbox::maintenance::MaintenanceOptions {
     days_ahead: 3,
     retention: None,
     lock_timeout: Duration::from_secs(30),
+    max_lock_timeout: Duration::ZERO,
+    utc_hour: None,
     statement_timeout: Duration::from_secs(30),
 };
 
@@ -74,7 +76,7 @@ async fn append_fails_if_its_own_table_is_missing_although_public_has_an_outbox(
 async fn migrate_repairs_the_functions_of_a_schema_that_was_renamed_under_version_1_1() {
     let database = testkit::database(Vec::new()).await;
     let released = [&outbox::migrations("shop")[..22], &inbox::migrations()[..6]].concat();
-    outbox::install(&database.client().await, &released, Some("old")).await.unwrap();
+    outbox::install::install(&database.client().await, &released, Some("old")).await.unwrap();
     database.execute("alter schema old rename to new").await;
     let url = format!("{}?schema=new", database.url);
     assert_eq!(first_fix(&url).await, "outbox-publisher migrate");
@@ -108,7 +110,7 @@ async fn jdbc_current_schema_is_a_search_path_unless_an_outbox_has_it_as_its_sch
         let database = testkit::database(Vec::new()).await;
         let client = database.client().await;
         if existing.is_some() {
-            outbox::install(&client, &outbox::migrations("shop")[..22], existing).await.unwrap();
+            outbox::install::install(&client, &outbox::migrations("shop")[..22], existing).await.unwrap();
         }
         let url =
             format!("jdbc:{}?currentSchema=app,public", database.url.replacen("postgres:", "postgresql:", 1));
@@ -149,8 +151,11 @@ async fn migrate_grants_a_publisher_role_the_privileges_that_doctor_misses() {
     let refusal = run(&url_of("owner"), "migrate --publisher-role nobody_has_this_name").await.unwrap_err();
     assert!(refusal.contains("--publisher-role: the role"), "{refusal}");
 
-    let mut publisher = outbox::internal::connect_for_command(&url_of("publisher")).await.unwrap();
-    assert_eq!(outbox::maintain_partitions(&mut publisher, MAINTENANCE).await.unwrap().made.len(), 1);
+    let mut publisher = outbox::connection::connect_for_command(&url_of("publisher")).await.unwrap();
+    assert_eq!(
+        outbox::maintenance::maintain_partitions(&mut publisher, MAINTENANCE).await.unwrap().made.len(),
+        1
+    );
 }
 
 #[tokio::test]
@@ -228,7 +233,7 @@ async fn partition_maintenance_moves_no_rows_that_a_subscriber_would_lose() {
         (format!("select pg_drop_replication_slot('{slot}')"), 0),
     ] {
         database.execute(&slot_change).await;
-        outbox::maintain_partitions(&mut client, MAINTENANCE).await.unwrap();
+        outbox::maintenance::maintain_partitions(&mut client, MAINTENANCE).await.unwrap();
         assert_eq!(database.number("select count(*) from outbox_default").await, rows_left);
     }
 }

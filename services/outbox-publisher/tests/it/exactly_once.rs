@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use messaging::{Producer, admin};
+use messaging::{admin, producer::Producer};
 use nix::sys::signal::Signal;
 
 use crate::common::{Stage, terminate};

@@ -3,8 +3,8 @@
 use testkit::run_to_end;
 
 use crate::{
-    common::PROGRAM,
-    support::{OLD_TABLE, run},
+    common::{PROGRAM, Stage},
+    support::{OLD_TABLE, first_fix, run},
 };
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn concurrent_migrations_of_a_service_into_a_new_schema_all_succeed() {
     let options =
         database::Options { url: format!("{}?schema=brew", database.url).into(), ..database.options() };
     migrate_concurrently(&database, async || {
-        database::migrate_at(&options, inbox::migrations()).await.unwrap()
+        database::migrate_at(&options, inbox::migrations(), None).await.unwrap()
     })
     .await;
 
@@ -194,8 +194,11 @@ async fn concurrent_migrations_succeed_in_sessions_that_have_found_no_tables() {
     let migrations = outbox::migrations("shop");
     migrate_concurrently(&database, async || {
         let client = database.client().await;
-        assert_eq!(outbox::missing_migrations(&client, &migrations).await.unwrap().len(), migrations.len());
-        outbox::install(&client, &migrations, None).await.unwrap();
+        assert_eq!(
+            outbox::install::missing_migrations(&client, &migrations).await.unwrap().len(),
+            migrations.len()
+        );
+        outbox::install::install(&client, &migrations, None).await.unwrap();
     })
     .await;
 }
@@ -260,4 +263,19 @@ async fn migration_on_a_pool_waits_for_a_running_backup_without_blocking_writers
     let pool = database.pool().await;
     let migrate = async { database::migrate(&pool, outbox::migrations("shop")).await.unwrap() };
     upgrade_during_backup(&database, migrate).await;
+}
+
+#[tokio::test]
+async fn publisher_is_unready_on_an_old_schema_until_migrate_has_run() {
+    let mut stage = Stage::polling(testkit::kafka()).await;
+    stage.database = testkit::database(previous_migrations()).await;
+    stage.append(10, 2).await;
+
+    let publisher = stage.publisher_that_reports("migrate", &[]).await;
+    assert!(run(&stage.database.url, "--exit-when-drained").await.unwrap_err().contains("migrate"));
+    assert_eq!(first_fix(&stage.database.url).await, "outbox-publisher migrate");
+    assert_eq!(stage.pending().await, 10);
+
+    run(&stage.database.url, "migrate").await.unwrap();
+    assert_eq!(stage.finish([publisher]).await.ids.len(), 10);
 }

@@ -3,7 +3,7 @@
 use crate::common::{Stage, terminate};
 
 /// An SQL expression for text that Postgres cannot convert to UTF-8. The byte 0x81 alone is invalid in UTF-8, and
-/// stands for no character in WIN1252.
+/// is unassigned in WIN1252.
 const BAD_TEXT: &str = "convert_from('\\x81', getdatabaseencoding())";
 
 #[tokio::test]
@@ -25,7 +25,7 @@ async fn publisher_parks_a_row_that_postgres_cannot_convert_to_utf8() {
         );
         stage.database.execute(&rows).await;
         let (mut client, decider) =
-            (stage.database.client().await, outbox::Decider { who: "a test", why: "bad" });
+            (stage.database.client().await, database::Decider { who: "a test", why: "bad" });
         let wait_for = async |states: &str| {
             let sql = format!(
                 "select count(*) from (
@@ -36,16 +36,18 @@ async fn publisher_parks_a_row_that_postgres_cannot_convert_to_utf8() {
             testkit::until(states, async || (stage.number(&sql).await == 1).then_some(())).await;
         };
         wait_for("sent parked held held parked sent").await;
-        let parked = outbox::parked(&client, 0, 10).await.unwrap();
+        let parked = outbox::admin::parked(&client, 0, 10).await.unwrap();
         assert!(parked.len() == 2 && parked.iter().all(|row| row.reason.contains("0x81")), "{parked:?}");
         assert!(stage.doctor(&[]).await.unwrap_err().contains("0x81"));
 
-        for (action, id) in [(outbox::Action::Redrive, 2), (outbox::Action::Redrive, 5)] {
-            outbox::decide(&mut client, action, id, decider, false).await.unwrap();
+        for (action, id) in [(outbox::admin::Action::Redrive, 2), (outbox::admin::Action::Redrive, 5)] {
+            outbox::admin::decide(&mut client, action, id, decider, false).await.unwrap();
         }
         wait_for("sent parked held held parked sent").await;
         for id in [2, 5] {
-            outbox::decide(&mut client, outbox::Action::Discard, id, decider, false).await.unwrap();
+            outbox::admin::decide(&mut client, outbox::admin::Action::Discard, id, decider, false)
+                .await
+                .unwrap();
         }
         wait_for("sent - sent parked - sent").await;
         terminate(publisher).await;
@@ -74,7 +76,7 @@ async fn a_row_with_damaged_toast_data_is_parked() {
     stage.append(5, 5).await;
     let _publisher = stage.publisher(&[]);
     testkit::until("the other rows", async || (stage.pending().await == 1).then_some(())).await;
-    let parked = outbox::parked(&stage.database.client().await, 0, 10).await.unwrap();
+    let parked = outbox::admin::parked(&stage.database.client().await, 0, 10).await.unwrap();
     assert!(parked[0].outbox_id == 6 && parked[0].reason.contains("chunk"), "{parked:?}");
 }
 
@@ -107,7 +109,8 @@ async fn row_that_kafka_rejects_is_parked_after_the_earlier_rows_of_its_aggregat
         assert_eq!(stage.pending().await, 22);
         let before = "select count(*) from outbox where id < 41 and published_at is null";
         assert_eq!(stage.number(before).await, 0);
-        let records = messaging::read_all(&stage.kafka, &stage.topic, std::time::Duration::from_secs(60));
+        let records =
+            messaging::reader::read_all(&stage.kafka, &stage.topic, std::time::Duration::from_secs(60));
         let history = testkit::history(&records.await.unwrap());
         assert_eq!((history.ids.len(), history.out_of_order().len()), (60, 0));
     }

@@ -15,7 +15,7 @@ fn start(observer: &Observer, fixture: &Bridged, arguments: &[&str]) -> Service 
 
 async fn parked_reason(fixture: &Bridged) -> String {
     let client = fixture.outbox().await;
-    until("a parked row", async || outbox::parked(&client, 0, 9).await.unwrap().pop()).await.reason
+    until("a parked row", async || outbox::admin::parked(&client, 0, 9).await.unwrap().pop()).await.reason
 }
 
 #[tokio::test]

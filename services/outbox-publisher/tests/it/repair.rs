@@ -112,8 +112,8 @@ async fn rows_behind_a_parked_row_stay_blocked_after_migrate_rebuilds_the_outbox
     }
 
     let (mut client, decider) =
-        (stage.database.client().await, outbox::Decider { who: "a test", why: "typo" });
-    outbox::decide(&mut client, outbox::Action::Discard, 1, decider, false).await.unwrap();
+        (stage.database.client().await, database::Decider { who: "a test", why: "typo" });
+    outbox::admin::decide(&mut client, outbox::admin::Action::Discard, 1, decider, false).await.unwrap();
     let _publisher = stage.publisher(&[]);
     until("the released rows", async || (stage.pending().await == 1).then_some(())).await;
 }

@@ -97,9 +97,11 @@ async fn bridge_refuses_non_jsonb_payloads_until_an_operator_enables_binary_payl
     fixture.execute("insert into events (key, body) values ('k', null)").await;
     assert_eq!(fixture.drain().await.len(), 1);
     let mut client = fixture.outbox().await;
-    assert!(outbox::parked(&client, 0, 1).await.unwrap()[0].reason.contains("enable-binary"));
+    assert!(outbox::admin::parked(&client, 0, 1).await.unwrap()[0].reason.contains("enable-binary"));
 
-    outbox::enable_binary(&mut client, outbox::Decider { who: "a test", why: "upgraded" }).await.unwrap();
+    outbox::admin::enable_binary(&mut client, database::Decider { who: "a test", why: "upgraded" })
+        .await
+        .unwrap();
     fixture.run(&as_text).await.unwrap();
     assert_eq!(fixture.drain().await[1].header("outbox-tombstone"), Some("true"));
 }

@@ -5,11 +5,11 @@ use super::{BRIDGE_POLLED, Bridged, POLLED_TABLE, ids};
 /// After the bridge is reinstalled with corrected arguments, the parked rows are published in order.
 #[tokio::test]
 async fn bridge_parks_rows_that_it_cannot_convert() {
-    for mode in [outbox::Mode::Polling, outbox::Mode::Cdc] {
+    for mode in [outbox::cdc::Mode::Polling, outbox::cdc::Mode::Cdc] {
         let fixture = Bridged::new(POLLED_TABLE).await;
         fixture.run(&format!("{BRIDGE_POLLED} --type \"1 / (body ->> 'divisor')::integer\"")).await.unwrap();
         let mut client = fixture.outbox().await;
-        if mode == outbox::Mode::Cdc {
+        if mode == outbox::cdc::Mode::Cdc {
             fixture.run("setup-cdc").await.unwrap();
             testkit::set_mode(&mut client, mode).await;
         }
@@ -22,7 +22,7 @@ async fn bridge_parks_rows_that_it_cannot_convert() {
             )
             .await;
         let all_parked =
-            async || Some(outbox::parked(&client, 0, 9).await.unwrap()).filter(|rows| rows.len() == 3);
+            async || Some(outbox::admin::parked(&client, 0, 9).await.unwrap()).filter(|rows| rows.len() == 3);
         let parked = testkit::until("three parked rows", all_parked).await;
         for (row, cause) in
             parked.iter().zip(["division by zero", "the key is null", "\"no topic\" is not a valid"])
@@ -45,7 +45,7 @@ async fn bridge_parks_rows_that_it_cannot_convert() {
         records.sort_by_key(|record| record.key.clone());
         assert_eq!(ids(&records), [5, 1, 2, 3, 6, 4]);
         crate::common::terminate(publisher).await;
-        testkit::set_mode(&mut client, outbox::Mode::Polling).await;
+        testkit::set_mode(&mut client, outbox::cdc::Mode::Polling).await;
         fixture.run("setup-cdc --remove").await.unwrap();
     }
 }

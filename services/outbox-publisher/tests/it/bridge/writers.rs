@@ -146,7 +146,7 @@ async fn bridge_parks_an_event_above_the_size_limit_and_lets_its_writer_commit()
         client.execute(insert, &[&fits, &"k"]).await.unwrap();
         client.execute(insert, &[&(fits + 20_000), &limit]).await.unwrap();
         fixture.drain().await;
-        let parked = outbox::parked(&fixture.outbox().await, 0, 10).await.unwrap();
+        let parked = outbox::admin::parked(&fixture.outbox().await, 0, 10).await.unwrap();
         assert!(
             parked.iter().any(|row| row.aggregate_id == limit && row.reason.contains(limit)),
             "{parked:?}"

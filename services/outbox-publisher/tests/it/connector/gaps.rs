@@ -99,7 +99,7 @@ async fn missing_slot_stops_the_stream_until_the_gap_is_accepted() {
 
 #[tokio::test]
 async fn each_change_of_the_publication_raises_the_alarm_while_events_flow() {
-    // The rules of version 1.3.0 alert on the second metric.
+    // A gap also counts as drift.
     const ALARMS: [&str; 2] = ["brew_outbox_gaps", "brew_outbox_drift_problems"];
     let fixture = Captured::new(PUBLISH_ONE_TABLE).await;
     let admin = testkit::free_address();

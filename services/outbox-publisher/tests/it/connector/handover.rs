@@ -246,12 +246,8 @@ async fn doctor_accepts_debeziums_default_publication() {
 async fn dry_run_compares_its_records_with_those_in_the_topic() {
     let fixture = Captured::new("").await;
     let id = uuid::Uuid::from_u128(1).to_string();
-    let from_debezium = Record {
-        topic: &fixture.topic,
-        key: br#"{"schema":{"type":"string","optional":false},"payload":"a"}"#,
-        payload: b"{}",
-        headers: Headers::default().with("id", &id),
-    };
+    let key = br#"{"schema":{"type":"string","optional":false},"payload":"a"}"#;
+    let from_debezium = Record::new(&fixture.topic, key, b"{}", Headers::default().with("id", &id));
     let headers = Headers::default().with("id", &id).with("event-id", &id);
     let from_brew = Record { payload: br#""{}""#, headers, ..from_debezium.clone() };
     testkit::send(&fixture.kafka, vec![from_debezium, from_brew]).await;

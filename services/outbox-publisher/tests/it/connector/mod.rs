@@ -1,4 +1,4 @@
-//! Tests of connector mode. `make test-debezium` compares its records with those of a real Debezium connector.
+//! Tests of connector mode. `make test-debezium` compares its records with a real Debezium connector's.
 
 mod gaps;
 mod handover;

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use messaging::{EmbeddedBroker, KafkaOptions, admin, is_compacted};
+use messaging::{
+    EmbeddedBroker, KafkaOptions,
+    admin::{self, is_compacted},
+};
 
 use crate::captured::Captured;
 
