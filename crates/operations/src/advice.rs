@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use database::ConnectionString;
-use outbox::internal::shell_word;
+use outbox::shell_word;
 
 use crate::Database;
 
@@ -58,7 +58,7 @@ impl Advisor {
 
     /// Whether the publisher's settings, as far as they are known here, have `database`.
     #[must_use]
-    pub fn is_source(&self, database: &Database) -> bool {
+    pub(crate) fn is_source(&self, database: &Database) -> bool {
         self.source(database).is_some()
     }
 
@@ -89,7 +89,7 @@ pub fn url_word(Database { name, url }: &Database) -> String {
 
 /// A variable for the URL of the database or the consumer `name`. The shell fails while it is unset.
 #[must_use]
-pub fn unknown_url_word(name: &str) -> String {
+pub(crate) fn unknown_url_word(name: &str) -> String {
     let suffix = name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let mut variable = format!("URL_OF_{suffix}");
     // Earlier advice may have set it for a database of the same name on another server.
@@ -111,9 +111,9 @@ mod tests {
         let advisor =
             Advisor { config: Some("my app.toml".into()), sources: vec![app.clone()], ..Advisor::default() };
 
-        assert_eq!(advisor.for_inbox(&app), r#" --config "my app.toml" --source app"#);
-        assert_eq!(advisor.for_inbox(&sales), r#" --config "my app.toml" --url "${URL_OF_SALES_2:?}""#);
-        assert_eq!(advisor.for_outbox(&open), r#" --url "postgres://ada@host/open?schema=brew""#);
+        assert_eq!(advisor.for_inbox(&app), " --config 'my app.toml' --source app");
+        assert_eq!(advisor.for_inbox(&sales), r#" --config 'my app.toml' --url "${URL_OF_SALES_2:?}""#);
+        assert_eq!(advisor.for_outbox(&open), " --url 'postgres://ada@host/open?schema=brew'");
         assert_eq!(
             url_word(&Database::at("postgres://ada@host/app?token=secret").unwrap()),
             r#""${URL_OF_APP:?}""#

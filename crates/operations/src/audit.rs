@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tokio_postgres::{error::SqlState, types::Type};
 
-use crate::{Database, Pool, Result, timestamp};
+use crate::{Database, Pool, Result, consumers::access::has_inbox, timestamp};
 
 const OUTBOX: &str = "
     select at, action, by_whom, why, concat_ws(', ', 'row ' || outbox_id, aggregate_id, detail) as subject
@@ -39,17 +39,16 @@ pub struct Entry {
 }
 
 /// Reads the newest `limit` entries from each of the audit tables that exist in `database`.
-pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
-    pooled_entries(&mut Pool::default(), database, limit).await
-}
+pub async fn entries(pool: &mut Pool, database: &Database, limit: u16) -> Result<Vec<Entry>> {
+    let client = pool.take(database).await?;
+    outbox::install::require_current(&client).await?;
+    has_inbox(&client).await?;
 
-/// Does the same as [`entries`], on a connection from `pool`.
-pub async fn pooled_entries(pool: &mut Pool, database: &Database, limit: u16) -> Result<Vec<Entry>> {
-    let (client, mut entries) = (pool.take(database).await?, Vec::new());
+    let mut entries = Vec::new();
     for sql in [OUTBOX, INBOX, CONSUMERS, API] {
         let rows = match client.query_typed(sql, &[(&i64::from(limit), Type::INT8)]).await {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => continue,
-            // A role with the grants that version 1.2.0 documented can still read the other tables.
+            // A role without `--operator-role` can still read the other tables.
             Err(error) if sql == CONSUMERS && error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 continue;
             }

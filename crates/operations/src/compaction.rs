@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn objection(kafka: &KafkaOptions, topics: &[String]) -> Option<String> {
     let harm = "an old event would replace the newest value of its key for every later reader";
     for topic in topics {
-        match messaging::is_compacted(kafka, topic, TIMEOUT).await {
+        match messaging::admin::is_compacted(kafka, topic, TIMEOUT).await {
             Ok(false) => {}
             Ok(true) => return Some(format!("{topic} is compacted, so {harm}")),
             Err(error) => {

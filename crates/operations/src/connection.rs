@@ -46,8 +46,11 @@ pub async fn connect(url: &str) -> Result<Client> {
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
     const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-    #[expect(clippy::disallowed_methods, reason = "a released function; the console limits each read itself")]
-    let log_in = outbox::connect_to(url, |config| {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a command can run for long, and the console limits each read"
+    )]
+    let log_in = outbox::connection::connect_to(url, |config| {
         config.connect_timeout(CONNECT_TIMEOUT).application_name("brew");
     });
     let (client, connection) = tokio::time::timeout(LOGIN_TIMEOUT, log_in)

@@ -48,6 +48,13 @@ impl Database {
         let hint = if is_shop { " (use --url for a database that is not the shop's)" } else { "" };
         connect(&self.url).await.context(format!("cannot connect to the database of {}{hint}", self.name))
     }
+
+    /// Opens a new connection, and fails if the outbox lacks a migration.
+    pub async fn open_outbox(&self) -> Result<Client> {
+        let client = self.open().await?;
+        outbox::install::require_current(&client).await?;
+        Ok(client)
+    }
 }
 
 /// All databases of one application, which is either the coffee shop or the user's own.
@@ -72,8 +79,7 @@ impl Databases {
     }
 
     /// Whether `database` belongs to one of the shop's own services, whose consumer and topics are fixed.
-    #[doc(hidden)]
-    pub fn is_built_in(&self, database: &Database) -> bool {
+    pub(crate) fn is_built_in(&self, database: &Database) -> bool {
         self.is_shop() && shop::SERVICES.contains(&database.name.as_str())
     }
 

@@ -5,7 +5,6 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// An argument is invalid.
     #[error("{0}")]
@@ -13,6 +12,9 @@ pub enum Error {
     /// The operation stopped early, and can be run again.
     #[error("{0}")]
     Unfinished(String),
+    /// The inbox is missing or lacks a migration. The text names the command that fixes that.
+    #[error("{0}")]
+    InboxSchema(&'static str),
     /// One step of an operation failed. The string describes the step, and the boxed error is the cause.
     #[error("{0}")]
     Step(String, #[source] Box<Self>),

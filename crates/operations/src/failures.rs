@@ -5,13 +5,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use events::{
-    header,
-    internal::{KafkaError, SendFailure},
-    topic,
+use events::{header, topic};
+use inbox::{Session, reasons::is_blocked_reason};
+use messaging::{
+    KafkaOptions,
+    admin::topic_settings,
+    dead_letter::DeadLetter,
+    send_failure::{KafkaError, SendFailure},
 };
-use inbox::internal::Session;
-use messaging::{DeadLetter, KafkaOptions, internal::topic_settings};
 use serde::Serialize;
 use tokio_postgres::{Row, types::Type};
 use utoipa::ToSchema;
@@ -20,18 +21,24 @@ use crate::{
     Database, Pool, Result,
     actions::{Kind, Target},
     connection::begin_search,
-    consumers::has_receiver_tables,
-    dead_letters::{Queue, envelope, is_blocked_reason, position},
+    consumers::access::can_read_receiver_tables,
+    dead_letters::{
+        Queue,
+        index::REDRIVE_BATCH,
+        letter::{SKIPPED_REASON, envelope, key, shortened},
+        position,
+    },
     timestamp,
-    watch::SKIPPED_REASON,
 };
+
+/// The maximum number of failures that are listed for each outbox and each dead letter topic.
+pub const MAX_FAILURES: usize = REDRIVE_BATCH;
 
 const LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 const REASON_CHARS: usize = 1000;
 
 /// An event that could not be published or applied.
 #[derive(Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Failure {
     /// Identifies the failure in an action.
     pub target: Target,
@@ -61,18 +68,29 @@ pub struct Failure {
     pub limit: Option<String>,
     /// For a waiting event, its unresolved dead letter.
     #[serde(skip)]
-    #[doc(hidden)]
     pub dead_letter: Option<Target>,
     /// For a dead letter, the id of its event.
     #[serde(skip)]
-    #[doc(hidden)]
     pub event_id: Option<uuid::Uuid>,
+}
+
+/// The failures of one outbox, one receiver or one dead letter topic.
+#[derive(Clone, Default, Serialize, ToSchema)]
+pub struct FailureList {
+    /// The name of the outbox, of the receiver's database or of the dead letter topic.
+    pub source: String,
+    /// For waiting events, the name of their consumer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<String>,
+    /// The number of failures, which can exceed the length of `failures`.
+    pub total: usize,
+    /// The first 500 failures, in the order in which they should be redriven.
+    pub failures: Vec<Failure>,
 }
 
 /// The kind of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "`title` describes each variant")]
 pub enum Cause {
     InvalidTopic,
@@ -149,9 +167,7 @@ impl Cause {
             Self::Blocked
         } else if letter.reason.starts_with(SKIPPED_REASON) {
             Self::SkippedByConsumer
-        } else if crate::dead_letters::envelope(letter).is_none()
-            || letter.reason.starts_with("payload cannot be read")
-        {
+        } else if envelope(letter).is_none() || letter.reason.starts_with("payload cannot be read") {
             Self::UnreadableRecord
         } else {
             Self::RejectedByConsumer
@@ -162,11 +178,12 @@ impl Cause {
 /// Lists up to `limit` of an outbox's parked and retrying rows, oldest first.
 pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Result<Vec<Failure>> {
     let mut client = pool.take(database).await?;
+    outbox::install::require_current(&client).await?;
     let tx = begin_search(&mut client).await?;
-    let rows = outbox::parked(tx.client(), i64::MIN, limit as i64).await?;
+    let rows = outbox::admin::parked(tx.client(), i64::MIN, limit as i64).await?;
     tx.commit().await?;
     pool.give_back(database, client);
-    let failure = |row: outbox::Parked| Failure {
+    let failure = |row: outbox::admin::Parked| Failure {
         target: Target::new(Kind::Row, &database.name, row.outbox_id),
         state: if row.parked { "parked" } else { "retrying" },
         aggregate_id: row.aggregate_id,
@@ -189,7 +206,6 @@ pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Re
 }
 
 /// Lists up to `limit` of a receiver's parked and retrying events, oldest first.
-#[doc(hidden)]
 pub async fn waiting_failures(
     pool: &mut Pool,
     database: &Database,
@@ -199,7 +215,7 @@ pub async fn waiting_failures(
     let mut client = pool.take(database).await?;
     let mut rows = Vec::new();
 
-    if has_receiver_tables(&client).await? {
+    if can_read_receiver_tables(&client).await? {
         let tx = begin_search(&mut client).await?;
         rows = Session::new(tx.client(), consumer)
             .query(
@@ -249,7 +265,6 @@ fn waiting_failure(row: &Row, database: &Database, consumer: &str) -> Result<Fai
 }
 
 /// Fills in [`Failure::limit`].
-#[doc(hidden)]
 pub async fn add_limits(failures: &mut [Failure], kafka: &KafkaOptions) {
     let mut by_topic = BTreeMap::new();
     for failure in failures {
@@ -272,9 +287,9 @@ pub async fn add_limits(failures: &mut [Failure], kafka: &KafkaOptions) {
     }
 }
 
-/// Describes the dead letters of `queue`, in the order in which they should be redriven.
-pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
-    queue.letters.iter().map(|letter| Failure {
+/// Describes `letters`, which `queue` has just loaded.
+pub fn of_dead_letters(queue: &Queue, letters: &[DeadLetter]) -> impl Iterator<Item = Failure> {
+    letters.iter().map(|letter| Failure {
         target: Target::new(Kind::DeadLetter, &queue.topic, position(&letter.received.place())),
         state: "dead-lettered",
         aggregate_id: key(letter),
@@ -320,7 +335,7 @@ fn without_source_line(reason: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use messaging::RefusedReason;
+    use messaging::producer::RefusedReason;
 
     use super::*;
 

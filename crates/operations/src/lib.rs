@@ -1,34 +1,35 @@
 //! The queries and actions that an operator can run. They return data instead of printing it, so that both the CLI and
 //! the console can call them.
 //!
+//! A function that reads an outbox or an inbox fails if its schema lacks a migration, and names `migrate`.
 //! [`shop`] holds the parts that apply only to the coffee shop.
 
 pub mod actions;
-mod advice;
+pub mod advice;
 pub mod audit;
-mod compaction;
-mod compat;
+pub mod compaction;
 mod connection;
-mod consumers;
+pub mod consumers;
+mod databases;
 pub mod dead_letters;
 mod error;
 pub mod failures;
 pub mod find;
-#[doc(hidden)]
-pub mod internal;
 pub mod list;
-mod outstanding;
+pub mod outbox_status;
+pub mod outstanding;
 mod pool;
-mod ranges;
+pub mod ranges;
 pub mod shop;
 mod spool;
 pub mod status;
+pub mod timed;
 pub mod timestamp;
 pub mod topics;
 pub mod verify;
-mod watch;
+pub mod watch;
 
-pub use connection::{Database, Databases, connect, database_url};
+pub use connection::{connect, database_url};
+pub use databases::{Database, Databases};
 pub use error::{Error, Result};
 pub use pool::Pool;
-pub use shop::{client, money, reconcile};

@@ -37,7 +37,9 @@ impl Pool {
             (Some(Slot::Idle { client, .. }), _) if client.is_closed() => {}
             (Some(Slot::Idle { client, schema }), _) if schema == wanted => return Ok(client),
             // The search path must not be changed behind a pooler, where other clients would inherit it.
-            (Some(Slot::Idle { client, .. }), Some(schema)) if outbox::is_direct(&client).await? => {
+            (Some(Slot::Idle { client, .. }), Some(schema))
+                if outbox::connection::is_direct(&client).await? =>
+            {
                 outbox::shared::use_schema(&client, schema).await?;
                 return Ok(client);
             }
@@ -46,6 +48,18 @@ impl Pool {
         database.open().await.inspect_err(|error| {
             self.slots.push((key, Slot::Failed { at: Instant::now(), why: telemetry::chain(error) }));
         })
+    }
+
+    /// Like [`Self::take`], but returns `None` if the database has only an inbox, and fails if the outbox lacks a
+    /// migration.
+    pub(crate) async fn take_outbox(&mut self, database: &Database) -> Result<Option<Client>> {
+        let client = self.take(database).await?;
+        if outbox::install::is_inbox_only(&client).await? {
+            self.give_back(database, client);
+            return Ok(None);
+        }
+        outbox::install::require_current(&client).await?;
+        Ok(Some(client))
     }
 
     /// Whether `a` and `b` differ at most in their schema.

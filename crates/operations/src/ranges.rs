@@ -1,9 +1,9 @@
 //! Builds the ranges of offsets that a [`RangeReader`] reads.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use events::Place;
-use messaging::{KafkaOptions, Offsets, RangeReader, admin};
+use messaging::{KafkaOptions, Offsets, admin, reader::RangeReader};
 
 use crate::Result;
 

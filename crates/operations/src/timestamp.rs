@@ -14,9 +14,18 @@ pub fn parse(text: &str) -> Result<SystemTime, &'static str> {
 }
 
 /// Formats `time` in RFC 3339 and UTC, with milliseconds.
-#[doc(hidden)]
 pub fn format(time: SystemTime) -> String {
     // humantime panics outside the years 1970 to 9999.
     let last = SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799);
     humantime::format_rfc3339_millis(time.clamp(SystemTime::UNIX_EPOCH, last)).to_string()
+}
+
+/// Converts `time` to a Kafka timestamp. A time before 1970 becomes 0.
+pub(crate) fn unix_ms(time: SystemTime) -> i64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}
+
+/// The Kafka timestamp of `age` ago.
+pub(crate) fn unix_ms_ago(age: Duration) -> i64 {
+    SystemTime::now().checked_sub(age).map_or(0, unix_ms)
 }

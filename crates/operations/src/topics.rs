@@ -7,7 +7,6 @@ use events::topic;
 use messaging::{
     KafkaOptions,
     admin::{self, Created, TopicSpec},
-    internal::{KafkaError, validate_creation},
 };
 
 use crate::shop::{CONSUMERS, SERVICES};
@@ -75,7 +74,10 @@ pub async fn create(
     partitions: usize,
     replication: Option<i32>,
 ) -> Result<Vec<String>, messaging::Error> {
-    let replication = replication_or_default(kafka, replication).await?;
+    let replication = match replication {
+        Some(given) => given,
+        None => admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32,
+    };
     let specs = names.specs(partitions, replication);
     let found = admin::create(kafka, &specs, TIMEOUT).await?;
     let describe = |(spec, found): (&TopicSpec, Created)| {
@@ -86,36 +88,4 @@ pub async fn create(
         format!("{:<42} {} partitions, {what}", spec.name, spec.partitions)
     };
     Ok(specs.iter().zip(found).map(describe).collect())
-}
-
-/// Like [`create`], for commands that have no log. The error for a refused topic has its name and the broker's reason.
-#[doc(hidden)]
-pub async fn create_or_explain(
-    kafka: &KafkaOptions,
-    names: &TopicNames<'_>,
-    partitions: usize,
-    replication: Option<i32>,
-) -> Result<Vec<String>, messaging::Error> {
-    let refusal = match create(kafka, names, partitions, replication).await {
-        Err(refusal @ messaging::Error::Kafka { source: KafkaError::AdminOp(_), .. }) => refusal,
-        other => return other,
-    };
-
-    let existing = admin::topics(kafka, TIMEOUT).await?;
-    let specs = names.specs(partitions, replication_or_default(kafka, replication).await?);
-    for spec in specs.iter().filter(|spec| !existing.contains_key(&spec.name)) {
-        if let Err(reason @ messaging::Error::Configuration { .. }) =
-            validate_creation(kafka, spec, TIMEOUT).await
-        {
-            return Err(reason);
-        }
-    }
-    Err(refusal)
-}
-
-async fn replication_or_default(kafka: &KafkaOptions, given: Option<i32>) -> Result<i32, messaging::Error> {
-    match given {
-        Some(given) => Ok(given),
-        None => Ok(admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32),
-    }
 }

@@ -6,5 +6,5 @@
 mod perform;
 pub(crate) mod target;
 
-pub use perform::{MAX_TARGETS, perform, reroute};
+pub use perform::{perform, reroute};
 pub use target::{Action, Kind, Outcome, Target};

@@ -2,20 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use database::Decider;
 use events::EventId;
-use messaging::{DeadLetter, KafkaOptions};
-use outbox::{Decider, Selection, internal::superseded_topics};
+use messaging::{KafkaOptions, dead_letter::DeadLetter};
+use outbox::admin::{Selection, superseded_topics};
 
 use super::target::{Action, Kind, Outcome, Target, outcome};
 use crate::{
     Database, Databases, Error, Result, compaction,
     consumers::decide::{self, WaitingSelection, decide_waiting},
-    dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, envelope, index::batches, position},
-    failures,
+    dead_letters::{
+        self, Entry, Filter, Queue, Subscription, batches,
+        index::REDRIVE_BATCH,
+        letter::{self, envelope},
+        position,
+    },
 };
 
 /// The maximum number of targets in one action.
-pub const MAX_TARGETS: usize = REDRIVE_BATCH;
+const MAX_TARGETS: usize = REDRIVE_BATCH;
 
 const NOT_FAILED: &str = "The row is neither parked nor retrying.";
 
@@ -42,8 +47,7 @@ pub async fn perform(
         if let Source::Outbox(database, ids) = &source
             && action != Action::Discard
         {
-            let mut selection = Selection::default();
-            selection.ids = Some(ids.iter().copied().collect());
+            let selection = Selection { ids: Some(ids.iter().copied().collect()), ..Selection::default() };
             let topics = superseded_topics(&database.open().await?, &selection).await?;
             if let Some(why) = refusal(compaction::objection(kafka, &topics).await) {
                 outcomes.extend(
@@ -73,7 +77,6 @@ pub async fn perform(
 }
 
 /// Redrives failed rows to `topic` instead of their own topics.
-#[doc(hidden)]
 pub async fn reroute(
     databases: &Databases,
     kafka: &KafkaOptions,
@@ -96,7 +99,7 @@ pub async fn reroute(
             return Err(Error::Invalid(why));
         }
         for id in ids {
-            let effect = match outbox::internal::reroute(&mut client, topic, id, decider, dry_run).await {
+            let effect = match outbox::admin::reroute(&mut client, topic, id, decider, dry_run).await {
                 Ok(row) => Ok(format!(
                     "{} of {} is sent to {topic} instead of {}.",
                     row.event_type, row.aggregate_id, row.topic
@@ -179,7 +182,7 @@ async fn refuse_reused_ids(database: &Database, ids: &BTreeSet<i64>, action: Act
          where id = any ($1) and case when $2 then published_at is not null else parked_at is not null or held end
            and exists (select from outbox newer where newer.id = older.id and newer.created_at > older.created_at)
          limit 1";
-    let client = database.open().await?;
+    let client = database.open_outbox().await?;
     let ids = Vec::from_iter(ids);
     let is_republish = action == Action::Republish;
 
@@ -202,18 +205,22 @@ async fn decide_rows(
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
     let (mut client, mut outcomes) = (database.open().await?, Vec::new());
-    let decision = if action == Action::Discard { outbox::Action::Discard } else { outbox::Action::Redrive };
+    let decision = if action == Action::Discard {
+        outbox::admin::Action::Discard
+    } else {
+        outbox::admin::Action::Redrive
+    };
     for id in ids {
-        // A dry run only reads the row. `outbox::decide` would lock its shard, which makes a publisher wait.
+        // A dry run only reads the row. `outbox::admin::decide` would lock its shard, which makes a publisher wait.
         let decided = match dry_run {
             true => {
-                let next = outbox::parked(&client, id.saturating_sub(1), 1).await?.pop();
+                let next = outbox::admin::parked(&client, id.saturating_sub(1), 1).await?.pop();
                 next.filter(|row| row.outbox_id == id).ok_or(outbox::Error::NotParked(id))
             }
-            false => outbox::decide(&mut client, decision, id, decider, false).await,
+            false => outbox::admin::decide(&mut client, decision, id, decider, false).await,
         };
         let effect = match decided {
-            Ok(outbox::Parked { event_type, aggregate_id, topic, behind, .. }) => {
+            Ok(outbox::admin::Parked { event_type, aggregate_id, topic, behind, .. }) => {
                 let (fate, others) = match action {
                     Action::Discard => ("is never sent", "go ahead without it"),
                     _ => ("is sent again", "follow once Kafka accepts it"),
@@ -245,9 +252,8 @@ async fn republish(
         effects.insert(row.try_get("id")?, row.try_get("effect")?);
     }
     if !dry_run && !effects.is_empty() {
-        let mut selection = Selection::default();
-        selection.ids = Some(effects.keys().copied().collect());
-        outbox::republish(&mut client, &selection, decider, false).await?;
+        let selection = Selection { ids: Some(effects.keys().copied().collect()), ..Selection::default() };
+        outbox::admin::republish(&mut client, &selection, decider, false).await?;
     }
     let describe = |id| {
         outcome(
@@ -269,26 +275,11 @@ async fn decide_dead_letters(
     let topic = queue.topic.clone();
     let target = |id: &String| Target::new(Kind::DeadLetter, &topic, id);
     if action == Action::Redrive
-        && let Some(why) = refusal(queue.objection(&entries).await?)
+        && let Some(why) = redrive_refusal(&queue, &entries).await?
     {
         return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }
-    if action == Action::Redrive
-        && let Some(objection) = queue.order_objection(&entries).await?
-    {
-        let why = format!(
-            "Refused: {objection}. If that is harmless, `brewctl dlq list` offers a redrive with --out-of-order."
-        );
-        return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
-    }
-    if action == Action::Redrive
-        && let Some(objection) = queue.pruning_objection(&entries).await?
-    {
-        let why = format!(
-            "Refused: {objection}. If that is harmless, `brewctl dlq list` offers a redrive with --even-if-pruned."
-        );
-        return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
-    }
+
     let remaining = queue.remaining_events();
     let mut outcomes = Vec::new();
     for batch in Vec::from_iter(batches(&entries)) {
@@ -301,8 +292,8 @@ async fn decide_dead_letters(
         }
         match action {
             _ if dry_run => {}
-            Action::Discard => queue.discard(&letters, decider).await?,
-            _ => queue.redrive(&letters, decider).await?,
+            Action::Discard => dead_letters::discard(&mut queue, &letters, decider).await?,
+            _ => dead_letters::redrive(&mut queue, &letters, decider).await?,
         }
     }
     outcomes.extend(
@@ -311,8 +302,23 @@ async fn decide_dead_letters(
     Ok(outcomes)
 }
 
+async fn redrive_refusal(queue: &Queue, entries: &[Entry]) -> Result<Option<String>> {
+    let needs = |flag: &str, objection: String| {
+        format!("Refused: {objection}. If that is harmless, `brewctl dlq list` offers a redrive with {flag}.")
+    };
+
+    if let Some(why) = refusal(dead_letters::compaction_objection(queue, entries).await?) {
+        return Ok(Some(why));
+    }
+    if let Some(objection) = dead_letters::order_objection(queue, entries).await? {
+        return Ok(Some(needs("--out-of-order", objection)));
+    }
+    let objection = dead_letters::pruning_objection(queue, entries).await?;
+    Ok(objection.map(|objection| needs("--even-if-pruned", objection)))
+}
+
 fn effect_on(letter: &DeadLetter, action: Action, queue: &Queue, remaining: &BTreeSet<EventId>) -> String {
-    let key = failures::key(letter);
+    let key = letter::key(letter);
     let Queue { consumer, event_topic: topic, .. } = queue;
     match action {
         Action::Discard if envelope(letter).is_some_and(|event| remaining.contains(&event.event_id)) => {
@@ -322,7 +328,7 @@ fn effect_on(letter: &DeadLetter, action: Action, queue: &Queue, remaining: &BTr
         }
         Action::Discard if queue.is_receiver => decide::effect(consumer, &key, action),
         Action::Discard => format!("{consumer} never applies this event of {key}."),
-        _ if queue.waiting_count(&key) > 0 && queue.has_unread_before(letter) => format!(
+        _ if queue.waiting_count(&key) > 0 && queue.has_unselected_before(letter) => format!(
             "The event of {key} is sent back to {topic}, but {}. An earlier dead letter of {key} is not selected.",
             if queue.is_receiver { "waits" } else { "fails again" }
         ),

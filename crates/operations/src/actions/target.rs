@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 /// What to do with the targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Action {
     /// Retry a parked or retrying row, or send a dead letter back to its topic.
     Redrive,
@@ -19,7 +18,6 @@ pub enum Action {
 /// Where a target is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Kind {
     /// In an outbox.
     Row,
@@ -32,7 +30,6 @@ pub enum Kind {
 /// One outbox row or dead letter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Target {
     /// Whether this is a row or a dead letter.
     pub kind: Kind,
@@ -51,7 +48,6 @@ impl Target {
 
 /// What an action does to one target.
 #[derive(Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Outcome {
     /// The target.
     pub target: Target,

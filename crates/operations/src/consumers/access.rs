@@ -1,6 +1,6 @@
 //! Checks whether a database has a current inbox that this role may read.
 
-use inbox::internal::Session;
+use inbox::{Schema, Session};
 use tokio_postgres::Client;
 
 use crate::{Database, Error, Result};
@@ -9,12 +9,30 @@ const IS_RECEIVER: &str = "
     select where exists (select from inbox_consumers where consumer = $1)
               or exists (select from inbox_waiting where consumer = $1)";
 
-/// Whether the tables of the migration `inbox_0009` exist, and this role may read them.
-pub(crate) async fn has_receiver_tables(client: &Client) -> Result<bool> {
+/// Whether the database has an inbox. Fails if the inbox lacks a migration.
+pub(crate) async fn has_inbox(client: &Client) -> Result<bool> {
+    let schema = Schema::read(client).await?;
+    match schema.problem() {
+        Some(problem) if schema == Schema::Outdated => Err(Error::InboxSchema(problem)),
+        _ => Ok(schema == Schema::Current),
+    }
+}
+
+/// Connects to `database`, and fails unless it has a current inbox.
+pub(crate) async fn open_inbox(database: &Database) -> Result<Client> {
+    let client = database.open().await?;
+    match Schema::read(&client).await?.problem() {
+        Some(problem) => Err(Error::InboxSchema(problem)),
+        None => Ok(client),
+    }
+}
+
+/// Whether there is an inbox in which this role may read a receiver's state. Fails if the inbox lacks a migration.
+pub(crate) async fn can_read_receiver_tables(client: &Client) -> Result<bool> {
     let sql = "
         select bool_and(has_table_privilege(to_regclass(name), 'select') is true)
           from unnest(array['inbox_waiting', 'inbox_consumers', 'inbox_offsets']) name";
-    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+    Ok(has_inbox(client).await? && client.query_typed_one(sql, &[]).await?.try_get(0)?)
 }
 
 /// Whether `table` exists, and this role may read it.
@@ -25,10 +43,10 @@ pub(crate) async fn can_read(client: &Client, table: &'static str) -> Result<boo
 
 /// Whether the consumer is registered or has waiting events.
 pub(crate) async fn is_receiver(session: Session<'_>) -> Result<bool> {
-    Ok(has_receiver_tables(session.client).await? && !session.query(IS_RECEIVER, &[]).await?.is_empty())
+    Ok(can_read_receiver_tables(session.client).await? && !session.query(IS_RECEIVER, &[]).await?.is_empty())
 }
 
-/// Connects to `database`, and fails unless its inbox is migrated.
+/// Connects to `database`, and fails unless its inbox is current and this role may read a receiver's state.
 pub async fn open_migrated(database: &Database) -> Result<Client> {
     let client = database.open().await?;
     require_migrated(&client, database).await?;
@@ -36,7 +54,7 @@ pub async fn open_migrated(database: &Database) -> Result<Client> {
 }
 
 pub(crate) async fn require_migrated(client: &Client, database: &Database) -> Result<()> {
-    if !has_receiver_tables(client).await? {
+    if !can_read_receiver_tables(client).await? {
         return Err(Error::Invalid(format!(
             "cannot read inbox_waiting, inbox_consumers and inbox_offsets in {}; check the URL and the role's \
              grants, or run `outbox-publisher migrate --inbox --no-outbox`",

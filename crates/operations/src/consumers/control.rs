@@ -1,15 +1,12 @@
 //! Pauses, resumes, unwatches and retires a consumer, retires one of its topics, and accepts its gaps.
 
-use inbox::internal::{Session, consumer_status, merge_gaps, watches};
-use messaging::{Group, KafkaOptions};
-use outbox::Decider;
+use database::Decider;
+use inbox::{Session, gaps::merge_gaps, status::consumer_status, watches};
+use messaging::{KafkaOptions, group::Group};
 use tokio_postgres::types::Type;
 
-use super::{can_read, open_migrated};
-use crate::{
-    Database, Error, Result,
-    dead_letters::{ExpiredLetters, consumer_names},
-};
+use super::{access::can_read, names::consumer_names, open_migrated};
+use crate::{Database, Error, Result, dead_letters::ExpiredLetters};
 
 const GROUPS: &str = "select $1 as name union select consumer_group from inbox_offsets where consumer = $1";
 
@@ -146,7 +143,7 @@ pub async fn control_in_database(
         Control::AcceptGap if gaps.is_empty() => Err(format!("{consumer} has recorded no gap")),
         Control::AcceptGap => Ok(format!("{consumer} no longer reports this loss: {gaps}.")),
         Control::Retire if status.waiting() > 0 => Err(format!(
-            "{consumer} has {} waiting event(s); redrive, discard or export them first",
+            "{consumer} has {} waiting event(s); redrive or discard them first",
             status.waiting()
         )),
         Control::Unwatch if watch.is_none() => Err(format!("{consumer} is not watched")),
@@ -187,13 +184,13 @@ pub async fn control_in_database(
     Ok(effect)
 }
 
-/// Names who has paused the consumer, and why. Returns `None` if this role may not read that.
+/// Describes the author and the reason of the last pause. Returns `None` if this role may not read that.
 pub async fn describe_pause(session: Session<'_>) -> Result<Option<String>> {
     if !can_read(session.client, "inbox_decisions").await? {
         return Ok(None);
     }
     let describe = |row: &tokio_postgres::Row| {
-        Ok(outbox::internal::describe_pause(row.try_get("by_whom")?, row.try_get("why")?))
+        Ok(outbox::admin::describe_pause(row.try_get("by_whom")?, row.try_get("why")?))
     };
     session.query(LAST_PAUSE, &[]).await?.first().map(describe).transpose()
 }
@@ -243,7 +240,7 @@ pub async fn retire_topic(
 }
 
 /// Fails if one of the consumer's groups has members.
-pub(super) async fn refuse_members(session: Session<'_>, kafka: &KafkaOptions) -> Result<()> {
+async fn refuse_members(session: Session<'_>, kafka: &KafkaOptions) -> Result<()> {
     let mut names = Vec::from_iter(watches::find(session).await?.map(|watch| watch.registration.group));
     for row in session.query(GROUPS, &[]).await? {
         names.push(row.try_get("name")?);

@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use inbox::internal::{Session, waiting};
-use messaging::{Group, KafkaOptions};
-use outbox::Decider;
+use database::Decider;
+use inbox::{Session, waiting};
+use messaging::{KafkaOptions, group::Group};
 use tokio_postgres::{error::SqlState, types::Type};
 use uuid::Uuid;
 
 use super::open_migrated;
 use crate::{
     Database, Error, Result,
-    actions::{Action, Kind, Outcome, Target, outcome},
-    dead_letters::{Queue, Subscription, index::Entry},
+    actions::{Action, Kind, Outcome, Target, target::outcome},
 };
 
 /// The maximum number of rows in one transaction. The receiver may have to wait for their locks.
@@ -169,7 +168,7 @@ async fn decide_chunk(
     Ok(effects)
 }
 
-/// Describes what a retry or a skip does to an event of `key`.
+/// Describes the effect of a retry or a skip on an event of `key`.
 pub(crate) fn effect(consumer: &str, key: &str, action: Action) -> String {
     match action {
         Action::Discard => {
@@ -179,7 +178,7 @@ pub(crate) fn effect(consumer: &str, key: &str, action: Action) -> String {
     }
 }
 
-/// Adds the ids of skipped events to the inbox, and returns those that were new.
+/// Adds the ids of skipped events to the inbox, and returns the newly inserted ids.
 ///
 /// Call it before the transaction locks a waiting event or a hold. A hanging handler may have inserted one of the ids,
 /// and the receiver must not wait for that handler too.
@@ -207,4 +206,3 @@ async fn record(session: Session<'_>, rows: &[i64], action: &str, decider: Decid
         .await?;
     Ok(())
 }
-

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use inbox::internal::{ConsumerStatus, Session, watches::Registration};
-use messaging::{Group, KafkaOptions, Offsets, admin, internal::GroupDescription};
+use inbox::{Session, status::ConsumerStatus, watches::Registration};
+use messaging::{
+    KafkaOptions, Offsets, admin,
+    group::{Group, GroupDescription},
+};
 
 use crate::{Result, dead_letters::consumed_topics, watch::start::PresumedStart};
 
@@ -19,7 +22,7 @@ pub struct GroupState {
     pub description: GroupDescription,
     /// The number of unread records in each of the consumer's topics.
     pub lags: BTreeMap<String, i64>,
-    /// The result of [`expired_unread`].
+    /// The number of offsets that Kafka has deleted before the group has read them.
     pub expired: i64,
     /// Whether the group has committed an offset in any topic.
     pub has_offsets: bool,
@@ -95,8 +98,7 @@ impl GroupState {
 }
 
 /// Counts the offsets that Kafka has deleted before the group has read them. They are no longer part of the lag.
-#[must_use]
-pub fn expired_unread(committed: &Offsets, starts: &Offsets, has_own_client: bool) -> i64 {
+pub(crate) fn expired_unread(committed: &Offsets, starts: &Offsets, has_own_client: bool) -> i64 {
     // Only Brew's consumers pass the transaction marker after their last record.
     let marker = i64::from(has_own_client);
     let read = committed.iter().filter(|(_, _, offset)| *offset > 0);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio_postgres::Client;
 
-use super::access::{can_read, has_receiver_tables};
+use super::access::{can_read, has_inbox};
 use crate::{Database, Result, connection::begin_search};
 
 /// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
@@ -31,7 +31,7 @@ const RETIRED: &str = "
 #[derive(Default)]
 pub(crate) struct ConsumerNames {
     pub(crate) active: BTreeSet<String>,
-    retired: BTreeSet<String>,
+    pub(crate) retired: BTreeSet<String>,
 }
 
 /// Returns the names of the consumers that have stored ids or offsets, and are not retired. Returns none if this role
@@ -46,12 +46,7 @@ pub async fn active_consumers(database: &Database) -> Result<BTreeSet<String>> {
 
 /// Returns no names if the database has no inbox.
 pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames> {
-    let tables = "
-        select to_regclass('processed_outbox_ids') is not null
-               and to_regclass('dead_letter_waits') is not null as has_inbox,
-               has_table_privilege(to_regclass('inbox_offsets'), 'select') is true as has_offsets";
-    let tables = client.query_typed_one(tables, &[]).await?;
-    if !tables.try_get::<_, bool>("has_inbox")? {
+    if !has_inbox(client).await? {
         return Ok(ConsumerNames::default());
     }
 
@@ -66,16 +61,11 @@ pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames>
     active.retain(|name| !retired.contains(name));
 
     // A consumer that has failed on every event so far is known only by its stored offsets or its registration.
-    if tables.try_get("has_offsets")? {
-        active.extend(
-            query_names(tx.client(), "select array(select distinct consumer from inbox_offsets)").await?,
-        );
-    }
-    if has_receiver_tables(tx.client()).await? {
-        active.extend(query_names(tx.client(), "select array(select consumer from inbox_consumers)").await?);
-    }
-    if can_read(tx.client(), "inbox_watches").await? {
-        active.extend(query_names(tx.client(), "select array(select consumer from inbox_watches)").await?);
+    for table in ["inbox_offsets", "inbox_consumers", "inbox_watches"] {
+        if can_read(tx.client(), table).await? {
+            let sql = format!("select array(select distinct consumer from {table})");
+            active.extend(query_names(tx.client(), &sql).await?);
+        }
     }
 
     tx.commit().await?;

@@ -1,16 +1,16 @@
 //! Reads from a consumer's database what became of given events.
 
 use futures::future::try_join_all;
-use inbox::internal::Session;
+use inbox::Session;
 use tokio_postgres::{Client, Row, types::Type};
 use uuid::Uuid;
 
-use super::{can_read, has_receiver_tables};
+use super::access::{can_read, can_read_receiver_tables};
 use crate::{
     Database, Pool, Result,
     actions::{Kind, Target},
     connection::begin_search,
-    dead_letters::Subscription,
+    dead_letters::{Subscription, letter::SKIPPED_REASON},
     failures::Failure,
 };
 
@@ -135,7 +135,7 @@ impl ConsumerResult {
 
     /// Completes the result of an event that only a dead letter topic has.
     pub fn set_dead_letter(&mut self, letter: &Failure) {
-        let is_missing = letter.reason.starts_with(crate::watch::SKIPPED_REASON);
+        let is_missing = letter.reason.starts_with(SKIPPED_REASON);
         self.state = if is_missing { EventState::Missing } else { EventState::DeadLettered };
         self.reason = Some(letter.reason.clone());
         self.attempts = letter.attempts;
@@ -163,12 +163,13 @@ pub async fn consumer_results(
     events: &[EventIds],
 ) -> Result<Vec<ConsumerResult>> {
     let mut client = pool.take(&subscription.database).await?;
-    let is_migrated = has_receiver_tables(&client).await? && can_read(&client, "inbox_decisions").await?;
+    let sees_waiting =
+        can_read_receiver_tables(&client).await? && can_read(&client, "inbox_decisions").await?;
 
     // The queries of all events share their round trips.
     let tx = begin_search(&mut client).await?;
     let reads =
-        Vec::from_iter(events.iter().map(|event| read(tx.client(), subscription, event, is_migrated)));
+        Vec::from_iter(events.iter().map(|event| read(tx.client(), subscription, event, sees_waiting)));
     let results = try_join_all(reads).await?;
     tx.commit().await?;
 
@@ -180,13 +181,13 @@ async fn read(
     client: &Client,
     subscription: &Subscription,
     event: &EventIds,
-    is_migrated: bool,
+    sees_waiting: bool,
 ) -> Result<ConsumerResult> {
     let session = Session::new(client, &subscription.consumer);
     let ids = [Some(event.event_id), event.bridged_id];
     let mut waiting = None;
     let mut skipped = None;
-    if is_migrated {
+    if sees_waiting {
         waiting = session.query(WAITING, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
         skipped = session.query(SKIPPED, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
     }
@@ -226,7 +227,7 @@ pub async fn failed_event_ids(pool: &mut Pool, database: &Database, are_parked: 
     let mut client = pool.take(database).await?;
     let mut ids = Vec::new();
 
-    if has_receiver_tables(&client).await? {
+    if can_read_receiver_tables(&client).await? {
         let tx = begin_search(&mut client).await?;
         ids = tx.client().query_typed_one(FAILED, &[(&are_parked, Type::BOOL)]).await?.try_get(0)?;
         tx.commit().await?;

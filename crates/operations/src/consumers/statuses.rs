@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use inbox::internal::{ConsumerStatus, Session, consumer_status};
+use inbox::{
+    Session,
+    status::{ConsumerStatus, consumer_status},
+};
 
-use super::access::has_receiver_tables;
+use super::access::can_read_receiver_tables;
 use crate::{Database, Pool, Result, connection::begin_search};
 
 const NAMES: &str = "
@@ -12,7 +15,7 @@ const NAMES: &str = "
      union select consumer from inbox_waiting";
 
 /// Returns the state of each consumer that is registered, or has offsets or waiting events. The result is empty if the
-/// inbox is absent or not migrated.
+/// inbox is absent, or this role may not read it.
 pub async fn consumer_statuses(
     pool: &mut Pool,
     database: &Database,
@@ -20,7 +23,7 @@ pub async fn consumer_statuses(
     let mut client = pool.take(database).await?;
     let mut statuses = BTreeMap::new();
 
-    if has_receiver_tables(&client).await? {
+    if can_read_receiver_tables(&client).await? {
         let tx = begin_search(&mut client).await?;
         // A status counts all waiting events, which an index only slows down.
         tx.batch_execute("set local enable_seqscan = on").await?;

@@ -1,10 +1,15 @@
 //! Redrives or discards dead letters, and stores that decision in the consumer's database.
 
-use inbox::{Action, internal::Session};
-use messaging::{DeadLetter, internal::{Redrive, redrive_to}};
-use outbox::Decider;
+use database::Decider;
+use inbox::{Session, decisions::Action};
+use messaging::dead_letter::DeadLetter;
 
-use super::{Queue, import::{import_behind_letters, resolve_in_database}, letter::envelope, waiting_rows};
+use super::{
+    Queue,
+    import::{import_behind_letters, resolve_in_database},
+    letter::envelope,
+    waiting_rows,
+};
 use crate::{Error, Result, error::Context, ranges::TIMEOUT};
 
 /// Sends `letters` back to the subscription's topic. After Kafka acknowledges a record, the consumer's database
@@ -12,20 +17,15 @@ use crate::{Error, Result, error::Context, ranges::TIMEOUT};
 pub async fn redrive(queue: &mut Queue, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
     queue.mark_resolved().await?;
 
-    // Import before sending. A later import could block a key again after a 1.2.0 replica has applied the copy.
+    // Import before sending. A later import could block a key again after a replica has applied the copy.
     if queue.is_receiver {
-        let originals = queue.originals(letters);
         let tx = database::session::begin(&mut queue.client).await?;
-        waiting_rows::wake_or_import(Session::new(tx.client(), &queue.consumer), &originals).await?;
+        waiting_rows::wake_or_import(Session::new(tx.client(), &queue.consumer), &queue.event_topic, letters)
+            .await?;
         tx.commit().await?;
     }
 
-    let redrives = letters.iter().map(|letter| Redrive {
-        letter,
-        omissions: queue.loaded.get(&letter.received.place()).map(|loaded| &loaded.omissions),
-        topic: &queue.event_topic,
-    });
-    let outcome = redrive_to(&queue.kafka, &Vec::from_iter(redrives), TIMEOUT).await?;
+    let outcome = messaging::dead_letter::redrive(&queue.kafka, &queue.event_topic, letters, TIMEOUT).await?;
     let with_acks = letters.iter().zip(&outcome.acks);
     let sent: Vec<_> = with_acks.filter_map(|(letter, ack)| ack.is_some().then_some(letter)).collect();
     record(queue, Action::Redrive, &sent, decider).await?;
@@ -49,7 +49,12 @@ pub async fn discard(queue: &mut Queue, letters: &[DeadLetter], decider: Decider
     import_behind_letters(queue, letters, decider).await
 }
 
-async fn record(queue: &mut Queue, action: Action, letters: &[&DeadLetter], decider: Decider<'_>) -> Result<()> {
+async fn record(
+    queue: &mut Queue,
+    action: Action,
+    letters: &[&DeadLetter],
+    decider: Decider<'_>,
+) -> Result<()> {
     let remaining = queue.remaining_events();
     for letter in letters {
         // An event that was published twice may have a second dead letter. In that case, do not pass the event's
@@ -58,15 +63,14 @@ async fn record(queue: &mut Queue, action: Action, letters: &[&DeadLetter], deci
         let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
         let place = letter.received.place();
         // A header that names another topic must not unblock an aggregate there.
-        let first_place =
-            if letter.origin.topic == queue.event_topic { &letter.first_place } else { &place };
-        let letter = inbox::DeadLetter {
+        let first_place = if letter.origin.topic == queue.event_topic { &letter.first_place } else { &place };
+        let letter = inbox::decisions::DeadLetter {
             place: &place,
             origin: &letter.origin,
             first_place,
             event: event.as_ref(),
         };
-        inbox::record_decision(&mut queue.client, &queue.consumer, action, letter, decider)
+        inbox::decisions::record_decision(&mut queue.client, &queue.consumer, action, letter, decider)
             .await
             .context("failed to record the decision")?;
     }

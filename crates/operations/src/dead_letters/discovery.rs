@@ -4,10 +4,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use events::topic;
 use futures::future::join_all;
-use messaging::{Group, KafkaOptions};
+use messaging::{KafkaOptions, group::Group};
 
 use super::Subscription;
-use crate::{Database, Databases, Error, Pool, Result, consumers::names::consumer_names, error::Context, shop};
+use crate::{
+    Database, Databases, Error, Pool, Result, consumers::names::consumer_names, error::Context, shop,
+};
 
 /// [`discover`] leaves a database after errors in this many schemas, because each error costs a new connection.
 const MAX_DISCOVERY_ERRORS: usize = 5;
@@ -31,7 +33,6 @@ pub async fn topics(kafka: &KafkaOptions) -> Result<Vec<String>> {
 
 /// The result of [`discover`].
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Discovery {
     /// The subscriptions that have a dead letter topic.
     pub subscriptions: Vec<Subscription>,
@@ -65,18 +66,14 @@ impl Discovery {
             for name in topics.iter().filter(|name| filter.topic.is_none_or(|only| only == *name)) {
                 let Some(topic) = name.strip_suffix(&topic::dead_letter("", consumer)) else { continue };
                 if !is_built_in || shop::CONSUMERS.contains(&(topic, consumer)) {
-                    self.subscriptions.push(Subscription {
-                        database: database.clone(),
-                        topic: topic.to_owned(),
-                        consumer: consumer.clone(),
-                    });
+                    self.subscriptions.push(Subscription::new(database, topic, consumer));
                 }
             }
         }
         Ok(())
     }
 
-    /// Puts the shop's subscriptions in the order of `shop::CONSUMERS`. Earlier releases printed them in that order.
+    /// Puts the shop's subscriptions in the order of `shop::CONSUMERS`.
     fn sorted(mut self) -> Self {
         self.subscriptions.sort_by_key(|one| {
             shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer))
@@ -161,4 +158,3 @@ async fn consumers(
     known.extend(unlisted);
     Ok(known)
 }
-

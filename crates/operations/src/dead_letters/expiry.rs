@@ -8,20 +8,20 @@
 
 use std::{collections::BTreeSet, fmt, ops::Range};
 
+use database::Decider;
 use events::topic;
-use inbox::internal::Session;
+use inbox::Session;
 use messaging::{KafkaOptions, Offsets};
-use outbox::Decider;
 use tokio_postgres::{Client, types::Type};
 
 use super::{Subscription, topics};
-use crate::{Database, Result, consumers::has_receiver_tables, error::Context, ranges};
+use crate::{Database, Result, consumers::access::can_read_receiver_tables, error::Context, ranges};
 
 const PARKED: &str = "
     select dead_letter_partition, dead_letter_offset from inbox_waiting
      where (consumer, topic) = ($1, $2) and dead_letter_offset is not null";
 
-/// Counts the offsets before the log starts $3 that have no row, and are not among the positions $4 and $5.
+/// Counts each partition's offsets below its log start offset ($3) that have no decision, and are not parked ($4, $5).
 const COUNT_LOST: &str = "
     select log.partition, log_start, log_start - count(record_offset) as letters
       from unnest($2, $3) as log (partition, log_start)
@@ -70,11 +70,7 @@ impl ExpiredLetters {
         let mut found = Vec::new();
         for name in topics(kafka).await? {
             let Some(topic) = name.strip_suffix(&topic::dead_letter("", consumer)) else { continue };
-            let subscription = Subscription {
-                database: database.clone(),
-                topic: topic.to_owned(),
-                consumer: consumer.to_owned(),
-            };
+            let subscription = Subscription::new(database, topic, consumer);
             let starts = ranges::retained(kafka, &name).await?.start;
             found.extend(Self::before(&client, &subscription, &starts).await?);
         }
@@ -82,7 +78,11 @@ impl ExpiredLetters {
     }
 
     /// Finds the gaps of `subscription`, whose dead letter topic now begins at `starts`.
-    pub async fn before(client: &Client, subscription: &Subscription, starts: &Offsets) -> Result<Vec<Self>> {
+    pub(crate) async fn before(
+        client: &Client,
+        subscription: &Subscription,
+        starts: &Offsets,
+    ) -> Result<Vec<Self>> {
         if starts.iter().all(|(_, _, start)| start == 0) {
             return Ok(Vec::new());
         }
@@ -127,7 +127,7 @@ impl ExpiredLetters {
 /// Returns the dead letters of a receiver's waiting events. Such an event has its own copy of the record, so it
 /// outlives its dead letter.
 pub(super) async fn parked(client: &Client, subscription: &Subscription) -> Result<Positions> {
-    if !has_receiver_tables(client).await? {
+    if !can_read_receiver_tables(client).await? {
         return Ok(Positions::new());
     }
     let session = Session::new(client, &subscription.consumer);

@@ -1,9 +1,9 @@
 //! Releases a key that is held by a dead letter which no longer exists, or whose event is applied.
 
+use database::Decider;
 use events::Place;
-use inbox::internal::original_offset;
-use messaging::DeadLetter;
-use outbox::Decider;
+use inbox::{Session, holds::original_offset};
+use messaging::dead_letter::DeadLetter;
 
 use super::{Queue, index::Position, letter::envelope};
 use crate::{Result, ranges::whole_topic, verify::inbox::NumberedIds};
@@ -12,13 +12,13 @@ use crate::{Result, ranges::whole_topic, verify::inbox::NumberedIds};
 /// their events. Returns the positions of their original records in the event topic.
 pub async fn expired_holds(queue: &Queue, aggregate: &str) -> Result<Vec<Place>> {
     let mut expired =
-        inbox::blocking_positions(&queue.client, &queue.consumer, &queue.event_topic, aggregate).await?;
+        inbox::decisions::blocking_positions(&queue.client, &queue.consumer, &queue.event_topic, aggregate)
+            .await?;
     // A waiting event has its own copy of the record, so it cannot expire.
     if queue.is_receiver {
         let holds = queue.holds_without_rows().await?;
-        expired.retain(|place| {
-            holds.contains(&Position { partition: place.partition, offset: place.offset })
-        });
+        expired
+            .retain(|place| holds.contains(&Position { partition: place.partition, offset: place.offset }));
     }
 
     // Read the dead letter topic after the inbox, and include dead letters that were already redriven. Otherwise a
@@ -47,5 +47,5 @@ pub async fn expired_holds(queue: &Queue, aggregate: &str) -> Result<Vec<Place>>
 /// Stops an expired dead letter from blocking its aggregate. A dead letter is expired if Kafka has deleted it.
 /// `position` is one of the positions that [`expired_holds`] returns.
 pub async fn release(queue: &Queue, position: &Place, decider: Decider<'_>) -> Result<()> {
-    Ok(inbox::release(&queue.client, &queue.consumer, position, decider).await?)
+    Ok(inbox::decisions::release(&queue.client, &queue.consumer, position, decider).await?)
 }

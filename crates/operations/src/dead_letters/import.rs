@@ -3,13 +3,23 @@
 
 use std::collections::BTreeSet;
 
+use database::Decider;
 use events::EventId;
-use inbox::{Action, internal::Session};
-use messaging::{DeadLetter, KafkaOptions};
-use outbox::Decider;
+use inbox::{Session, decisions::Action};
+use messaging::{KafkaOptions, dead_letter::DeadLetter};
 
-use super::{Queue, Subscription, index::{Entry, batches}, letter::{self, envelope, position}, waiting_rows};
-use crate::{Database, Error, Result, actions::{self, Kind, Outcome, Target, target::outcome}, consumers::decide, spool::hash};
+use super::{
+    Queue, Subscription, batches,
+    index::Entry,
+    letter::{self, envelope, position},
+    waiting_rows,
+};
+use crate::{
+    Database, Error, Result,
+    actions::{self, Kind, Outcome, Target, target::outcome},
+    consumers::{access::open_inbox, decide},
+    spool::hash,
+};
 
 const HELD_TOPICS: &str = "select distinct topic from dead_letter_waits where consumer = $1";
 
@@ -22,32 +32,27 @@ pub async fn decide_held_keys(
     kafka: &KafkaOptions,
     consumer: &str,
     keys: Option<&[String]>,
-    action: Action,
+    action: actions::Action,
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
-    let client = database.open().await?;
+    let client = open_inbox(database).await?;
     let has_key =
         |entry: &Entry| keys.is_none_or(|keys| keys.iter().any(|key| entry.has_key(key.as_bytes())));
 
     let mut outcomes = Vec::new();
     for row in Session::new(&client, consumer).query(HELD_TOPICS, &[]).await? {
-        let subscription = Subscription {
-            database: database.clone(),
-            topic: row.try_get("topic")?,
-            consumer: consumer.to_owned(),
-        };
+        let subscription = Subscription::new(database, row.try_get("topic")?, consumer);
         let mut queue = match Queue::open(&subscription, kafka).await {
             Err(Error::Kafka(messaging::Error::NoTopic(_))) => continue,
             queue => queue?,
         };
-        outcomes.extend(queue.decide_held(&has_key, action, decider, dry_run).await?);
+        outcomes.extend(decide_held(&mut queue, &has_key, action, decider, dry_run).await?);
     }
     Ok(outcomes)
 }
 
-/// Retries or skips the failed events of a 1.2.0 receiver that hold their keys, and imports their successors.
-pub(crate) async fn decide_held(
+async fn decide_held(
     queue: &mut Queue,
     has_key: KeyFilter<'_>,
     action: actions::Action,
@@ -56,8 +61,8 @@ pub(crate) async fn decide_held(
 ) -> Result<Vec<Outcome>> {
     let decision = if action == actions::Action::Discard { Action::Discard } else { Action::Redrive };
     let holds = queue.holds_without_rows().await?;
-    let failed = queue
-        .select(|entry| has_key(entry) && !entry.is_blocked && holds.contains(&entry.first_position()));
+    let failed =
+        queue.select(|entry| has_key(entry) && !entry.is_blocked && holds.contains(&entry.first_position()));
 
     let mut outcomes = Vec::new();
     for batch in Vec::from_iter(batches(&failed)) {
@@ -67,10 +72,7 @@ pub(crate) async fn decide_held(
         }
         for letter in &letters {
             let target = Target::new(Kind::DeadLetter, &queue.topic, position(&letter.received.place()));
-            outcomes.push(outcome(
-                target,
-                Ok(decide::effect(&queue.consumer, &failures::key(letter), action)),
-            ));
+            outcomes.push(outcome(target, Ok(decide::effect(&queue.consumer, &letter::key(letter), action))));
         }
     }
 
@@ -85,13 +87,18 @@ pub(crate) async fn decide_held(
     Ok(outcomes)
 }
 
-/// For a receiver, turns the blocked dead letters of `key` into waiting events. Call it after [`release`].
+/// For a receiver, turns the blocked dead letters of `key` into waiting events. Call it after
+/// [`release`](super::release).
 pub async fn import_successors(queue: &mut Queue, key: &str, decider: Decider<'_>) -> Result<()> {
     let successors = select_successors(queue, &|entry: &Entry| entry.has_key(key.as_bytes())).await?;
     import(queue, &successors, decider).await
 }
 
-async fn import_behind_letters(queue: &mut Queue, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+pub(super) async fn import_behind_letters(
+    queue: &mut Queue,
+    letters: &[DeadLetter],
+    decider: Decider<'_>,
+) -> Result<()> {
     let keys: BTreeSet<u64> = letters.iter().map(|letter| hash(&letter.received.key)).collect();
     let successors = select_successors(queue, &|entry: &Entry| keys.contains(&entry.identity.key)).await?;
     import(queue, &successors, decider).await
@@ -100,7 +107,7 @@ async fn import_behind_letters(queue: &mut Queue, letters: &[DeadLetter], decide
 /// Selects a receiver's blocked dead letters, up to the next one of each key that has failed itself. A dead letter
 /// that the command has selected already is left to the command, and its hold keeps the order until then.
 async fn select_successors(queue: &mut Queue, has_key: KeyFilter<'_>) -> Result<Vec<Entry>> {
-    if !queue.is_receiver || !queue.unread.iter().any(|entry| entry.is_blocked && has_key(entry)) {
+    if !queue.is_receiver || !queue.unselected.iter().any(|entry| entry.is_blocked && has_key(entry)) {
         return Ok(Vec::new());
     }
 
@@ -127,26 +134,25 @@ async fn import(queue: &mut Queue, entries: &[Entry], decider: Decider<'_>) -> R
 }
 
 /// Resolves a receiver's dead letters in one transaction, and sends nothing to Kafka.
-async fn resolve_in_database(
+pub(super) async fn resolve_in_database(
     queue: &mut Queue,
     action: Action,
     letters: &[DeadLetter],
     decider: Decider<'_>,
 ) -> Result<()> {
-    let originals = queue.originals(letters);
     let remaining = queue.remaining_events();
     let tx = database::session::begin(&mut queue.client).await?;
     let session = Session::new(tx.client(), &queue.consumer);
 
     if action == Action::Discard {
-        // The id of an event with another dead letter is not stored, for the same reason as in `record`.
+        // The id of an event with another dead letter is not stored, for the same reason as in `decisions::record`.
         let ids: BTreeSet<EventId> =
             letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
         let ids: Vec<_> = ids.difference(&remaining).map(|id| id.0).collect();
         decide::store_ids(session, &ids).await?;
-        waiting_rows::delete(session, &originals).await?;
+        waiting_rows::delete(session, &queue.event_topic, letters).await?;
     } else {
-        waiting_rows::wake_or_import(session, &originals).await?;
+        waiting_rows::wake_or_import(session, &queue.event_topic, letters).await?;
     }
 
     waiting_rows::record(session, action, letters, decider).await?;

@@ -5,23 +5,32 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use database::Decider;
 use events::{EventId, Place, header};
 use inbox::{
-    internal::{ID_IN_REASON, Session, original_offset},
-    is_blocked_reason,
+    Session,
+    holds::original_offset,
+    reasons::{ID_IN_REASON, is_blocked_reason},
 };
-use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, internal::Verbatim};
-use outbox::Decider;
+use messaging::{KafkaOptions, Offsets, Received, dead_letter::DeadLetter, reader::RangeReader};
 use tokio_postgres::{Client, Row, types::Type};
 
-use super::{REDRIVE_BATCH, Subscription, envelope};
+use super::{
+    Subscription,
+    letter::{SKIPPED_REASON, envelope},
+};
 use crate::{
-    Result, error::Context, ranges, spool::hash, timestamp, verify::inbox::NumberedIds, watch::SKIPPED_REASON,
+    Result,
+    error::Context,
+    ranges::{self, whole_topic},
+    spool::hash,
+    timestamp,
+    verify::inbox::NumberedIds,
 };
 
-/// The maximum number of dead letters to pass to one [`Queue::redrive`]. If the process crashes during that call, the
+/// The maximum number of dead letters to pass to one redrive. If the process crashes during that call, the
 /// next redrive may send all of them again.
-pub const REDRIVE_BATCH: usize = 500;
+pub(crate) const REDRIVE_BATCH: usize = 500;
 const BATCH_BYTES: usize = 8 << 20;
 
 /// Returns the positions in the arrays, counted from 0, of the dead letters that were redriven or discarded.
@@ -151,15 +160,11 @@ impl Entry {
 }
 
 /// Divides `entries` into batches whose dead letters fit into memory.
-pub fn batches(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
-    batches_by(entries, |entry| entry.bytes as usize)
-}
-
-pub(crate) fn batches_by<T>(mut entries: &[T], size: fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+pub fn batches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fitting = entries.iter().take(REDRIVE_BATCH).take_while(|entry| {
-            bytes += size(entry);
+            bytes += entry.bytes as usize;
             bytes <= BATCH_BYTES
         });
         let count = fitting.count().max(1);
@@ -232,7 +237,7 @@ pub(crate) async fn read(
     let session = Session::new(client, &subscription.consumer);
     let holds = holds(session, &subscription.topic).await?;
 
-    while let Some(records) = reader.next_verbatim().await? {
+    while let Some(records) = reader.next_batch().await? {
         let Parsed { entries, origins, healing, ignored, has_other_consumer } = parse(records, subscription);
         all_ignored += ignored;
         is_shared |= has_other_consumer;
@@ -298,7 +303,7 @@ async fn count_attempts(
     subscription: &Subscription,
 ) -> Result<()> {
     let mut counted = BTreeMap::new();
-    while let Some(records) = reader.next_verbatim().await? {
+    while let Some(records) = reader.next_batch().await? {
         for Entry { identity, origin_offset, .. } in parse(records, subscription).entries {
             if let Some(latest) = unresolved.get_mut(&identity)
                 && origin_offset < latest.origin_offset
@@ -321,12 +326,12 @@ struct Parsed {
     has_other_consumer: bool,
 }
 
-fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
+fn parse(records: Vec<Received>, subscription: &Subscription) -> Parsed {
     let mut parsed = Parsed::default();
     for record in records {
         let place = record.place();
         let bytes = record.bytes();
-        match DeadLetter::read(record.received) {
+        match DeadLetter::read(record) {
             // The consumer `b.c` of the topic `a` has the same dead letter topic as the consumer `c` of `a.b`.
             Some(letter) if letter.consumer != subscription.consumer && letter.names_its_topic() => {
                 parsed.has_other_consumer = true;

@@ -1,8 +1,8 @@
 //! Reads the event, the key and the position of one dead letter.
 
 use events::{Envelope, Place, header};
-use inbox::internal::{ID_IN_REASON, NO_ID_IN_REASON};
-use messaging::{DeadLetter, Received};
+use inbox::reasons::{ID_IN_REASON, NO_ID_IN_REASON};
+use messaging::{Received, dead_letter::DeadLetter};
 
 const PREVIEW_CHARS: usize = 200;
 
@@ -18,9 +18,9 @@ pub(crate) fn envelope(DeadLetter { received, reason, .. }: &DeadLetter) -> Opti
     let foreign = || envelopes(received, ID_HEADERS).next().filter(|_| !reason.ends_with(NO_ID_IN_REASON));
     // A reason can quote the payload, so its id counts only if a header confirms it.
     let named = reason.rsplit_once(ID_IN_REASON).and_then(|(_, id)| {
-        let candidates = received.headers.iter().filter_map(|(id_header, _)| {
+        let candidates = received.headers.iter().filter_map(|id_header| {
             // `envelope_by_event_id` takes only a static header name, so each value is passed under the name `id`.
-            let value = |name: &str| received.header(id_header).filter(|_| name == header::ID);
+            let value = |name: &str| received.header(&id_header.name).filter(|_| name == header::ID);
             inbox::envelope_by_event_id(header::ID, value, None).ok()
         });
         candidates

@@ -6,11 +6,20 @@ use std::{
 };
 
 use events::{EventId, Place};
-use inbox::internal::watches;
-use messaging::{Offsets, RangeReader};
+use inbox::{Session, watches};
+use messaging::{Offsets, reader::RangeReader};
 
-use super::{Queue, index::{self, Entry, Position}};
-use crate::{Result, compaction, ranges::{self, whole_topic}, shop, spool::hash, verify::inbox::oldest_id_time};
+use super::{
+    Queue,
+    index::{self, Entry, Position},
+};
+use crate::{
+    Result, compaction,
+    ranges::{self, whole_topic},
+    shop,
+    spool::hash,
+    verify::inbox::oldest_id_time,
+};
 
 /// The default of `inbox.longest_replay_ms`.
 const LONGEST_REPLAY: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -30,8 +39,7 @@ async fn has_newer_record(queue: &Queue, entries: &[Entry]) -> Result<bool> {
     let mut reader = whole_topic(&queue.kafka, &queue.event_topic).await?;
     while let Some(records) = reader.next_batch().await? {
         for record in records {
-            if newest.get(&hash(&record.key)).is_some_and(|offset| *offset < record.first_place().offset)
-            {
+            if newest.get(&hash(&record.key)).is_some_and(|offset| *offset < record.first_place().offset) {
                 return Ok(true);
             }
         }
@@ -84,7 +92,7 @@ pub async fn order_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<
     }
 
     let unapplied: BTreeSet<Position> =
-        entries.iter().chain(&queue.unread).map(Entry::first_position).collect();
+        entries.iter().chain(&queue.unselected).map(Entry::first_position).collect();
     let mut reader = RangeReader::new(&queue.kafka, topic, &from, &to);
     while let Some(records) = reader.next_batch().await? {
         for record in records {

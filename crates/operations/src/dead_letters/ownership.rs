@@ -1,13 +1,14 @@
 //! Checks that a database is the consumer's own. A decision that is stored in another inbox has no effect.
 
-use messaging::{Group, KafkaOptions};
+use messaging::{KafkaOptions, dead_letter::DeadLetter, group::Group};
 use tokio_postgres::Client;
 
-use super::{Subscription, consumer_names};
+use super::Subscription;
 use crate::{
     Error, Result,
-    consumers::can_read,
-    verify::inbox::{Matching, compare_inbox},
+    consumers::{access::can_read, names::consumer_names},
+    ranges::whole_topic,
+    verify::{Matching, compare_inbox},
 };
 
 /// The number of records before each committed offset that are compared with the inbox.
@@ -29,7 +30,7 @@ pub async fn refuse_foreign_inbox(subscription: &Subscription, kafka: &KafkaOpti
             database.name
         ))),
         Ok(false) => Ok(()),
-        // A check that fails refuses nothing, because earlier releases needed no ACL for the group.
+        // A check that fails refuses nothing, because the ACLs may hide the group from an operator.
         Err(error) => {
             tracing::warn!(
                 "cannot check that this is the database of {consumer}: {}",
@@ -67,7 +68,7 @@ async fn has_inbox_elsewhere(
 /// Returns the consumer to which the dead letter topic `topic` belongs, if one of its first records proves that. The
 /// name alone is ambiguous, because the names of topics and of consumers can contain dots.
 pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> {
-    let records = index::whole_topic(kafka, topic).await?.next_batch().await?.unwrap_or_default();
+    let records = whole_topic(kafka, topic).await?.next_batch().await?.unwrap_or_default();
     let mut letters = records.into_iter().filter_map(DeadLetter::read);
     Ok(letters.find(DeadLetter::names_its_topic).map(|letter| letter.consumer))
 }

@@ -1,42 +1,28 @@
-//! Redrives, discards and renews the dead letters of one subscription.
+//! Selects the unresolved dead letters of one subscription, and loads them in batches.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    time::{Duration, SystemTime},
-};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use database::Decider;
 use events::{EventId, Place};
-use inbox::{
-    Action,
-    internal::{Session, escape_text, original_offset, watches},
-};
-use messaging::{
-    DeadLetter, KafkaOptions, Offsets, RangeReader,
-    internal::{Omissions, Redrive, redrive_to, renew},
-};
-use outbox::Decider;
+use inbox::{Session, escape_text};
+use messaging::{KafkaOptions, Offsets, dead_letter::DeadLetter, reader::RangeReader};
 use tokio_postgres::Client;
 
 use super::{
-    Subscription, TIMEOUT, envelope,
+    Subscription,
     expiry::{self, Positions},
-    index::{self, Entry, Healed, Index, Position, batches, whole_topic},
-    position,
-    waiting_rows::{self, Original},
+    index::{self, Entry, Healed, Index, Position},
+    waiting_rows,
 };
 use crate::{
-    Error, Result,
-    actions::{self, Kind, Outcome, Target, outcome},
-    compaction,
-    consumers::{decide, is_receiver},
-    error::Context,
-    failures, ranges, shop,
+    Database, Result,
+    consumers::access::{is_receiver, open_inbox},
+    ranges,
     spool::hash,
-    verify::inbox::{NumberedIds, oldest_id_time},
 };
 
 /// The author of the marks that no operator has asked for.
-const MARKER: Decider<'static> = Decider { who: "brew", why: "the dead letter may expire" };
+pub(super) const MARKER: Decider<'static> = Decider { who: "brew", why: "the dead letter may expire" };
 
 /// The dead letters of one subscription that have not been redriven or discarded.
 pub struct Queue {
@@ -44,8 +30,6 @@ pub struct Queue {
     pub topic: String,
     /// The consumer that failed to apply the records.
     pub consumer: String,
-    /// The dead letters, in the order of their original records.
-    pub letters: Vec<DeadLetter>,
     /// The aggregates that are blocked by dead letters, each with its number of dead letters.
     pub waiting: BTreeMap<String, i64>,
     /// Whether the consumer is a receiver that keeps waiting events in its database.
@@ -53,21 +37,16 @@ pub struct Queue {
     /// The number of records in the topic that lack the headers of a dead letter.
     pub ignored_records: usize,
     /// The database with the consumer's inbox.
-    pub database: crate::Database,
-    /// The dead letters that are neither in `letters` nor selected.
-    pub(crate) unread: Vec<Entry>,
-    /// More about the dead letters that were last loaded, by their positions.
-    loaded: HashMap<Place, Loaded>,
+    pub database: Database,
+    /// The dead letters that are not selected, in the order of their original records.
+    pub(crate) unselected: Vec<Entry>,
+    /// The failed attempts of the dead letters that were last loaded, by their positions.
+    attempts: HashMap<Place, u32>,
     pub(crate) event_topic: String,
     /// What [`Self::mark_resolved`] has yet to store.
     unmarked: Option<Unmarked>,
-    kafka: KafkaOptions,
-    client: Client,
-}
-
-struct Loaded {
-    omissions: Omissions,
-    attempts: u32,
+    pub(super) kafka: KafkaOptions,
+    pub(super) client: Client,
 }
 
 /// Every record before `ends` was resolved when the topic was read, apart from those in `unresolved`.
@@ -78,17 +57,9 @@ struct Unmarked {
 }
 
 impl Queue {
-    /// Reads every unresolved dead letter into memory.
-    pub async fn read(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
-        let mut queue = Self::open(subscription, kafka).await?;
-        let all = queue.select(|_| true);
-        queue.letters = queue.load(&all).await?;
-        Ok(queue)
-    }
-
-    /// Finds the dead letters, but leaves `letters` empty. Use [`Self::select`], and [`Self::load`] for each batch.
+    /// Finds the dead letters. To read them, call [`Self::select`], and then [`Self::load`] for each batch.
     pub async fn open(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
-        let client = subscription.database.open().await?;
+        let client = open_inbox(&subscription.database).await?;
         let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
         let Index { unresolved, ignored, late_copies, ends_to_mark, .. } =
             index::read(&client, kafka, subscription).await?;
@@ -99,12 +70,14 @@ impl Queue {
         });
         Ok(Self {
             topic: subscription.dead_letter_topic(),
-            letters: Vec::new(),
-            unread: unresolved,
+            unselected: unresolved,
             ignored_records: ignored,
             database: subscription.database.clone(),
-            loaded: HashMap::new(),
-            waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
+            attempts: HashMap::new(),
+            waiting: inbox::decisions::blocked_aggregates(&client, &consumer, &event_topic)
+                .await?
+                .into_iter()
+                .collect(),
             is_receiver: is_receiver(Session::new(&client, &consumer)).await?,
             kafka: kafka.clone(),
             event_topic,
@@ -114,8 +87,9 @@ impl Queue {
         })
     }
 
+    /// Returns the entries that match, and leaves them out of later selections.
     pub fn select(&mut self, mut is_selected: impl FnMut(&Entry) -> bool) -> Vec<Entry> {
-        self.unread.extract_if(.., |entry| is_selected(entry)).collect()
+        self.unselected.extract_if(.., |entry| is_selected(entry)).collect()
     }
 
     /// Reads the dead letters of `entries`, in that order. Omits the records that Kafka has deleted meanwhile.
@@ -130,19 +104,18 @@ impl Queue {
         let range = ranges::covering(wanted.keys());
         let mut reader = RangeReader::new(&self.kafka, topic, &range.start, &range.end);
         let mut letters = vec![None; entries.len()];
-        self.loaded.clear();
-        while let Some(records) = reader.next_verbatim().await? {
+        self.attempts.clear();
+        while let Some(records) = reader.next_batch().await? {
             for record in records {
                 let Some(&number) = wanted.get(&record.place()) else { continue };
-                let loaded = Loaded { omissions: record.omissions, attempts: entries[number].attempts };
-                self.loaded.insert(record.received.place(), loaded);
-                letters[number] = DeadLetter::read(record.received);
+                self.attempts.insert(record.place(), entries[number].attempts);
+                letters[number] = DeadLetter::read(record);
             }
         }
         Ok(letters.into_iter().flatten().collect())
     }
 
-    /// Looks up `key` in `waiting`. A key that the database's encoding cannot represent is stored there escaped.
+    /// The value of `key` in `waiting`. A key that the database's encoding cannot represent is stored there escaped.
     #[must_use]
     pub fn waiting_count(&self, key: &str) -> i64 {
         let escaped = || self.waiting.get(&escape_text(key)).filter(|_| !key.is_ascii());
@@ -150,24 +123,19 @@ impl Queue {
     }
 
     /// Whether an earlier dead letter with the same key is not selected.
-    pub(crate) fn has_unread_before(&self, letter: &DeadLetter) -> bool {
+    pub(crate) fn has_unselected_before(&self, letter: &DeadLetter) -> bool {
         let key = hash(&letter.received.key);
-        self.unread
+        self.unselected
             .iter()
             .any(|Entry { identity, .. }| identity.key == key && identity.offset < letter.first_place.offset)
     }
 
     pub(crate) fn attempts(&self, letter: &DeadLetter) -> usize {
-        self.loaded.get(&letter.received.place()).map_or(1, |loaded| loaded.attempts as usize)
-    }
-
-    /// Removes the selected dead letters from `self.letters` and returns them, for the caller to redrive or discard.
-    pub fn take(&mut self, is_selected: impl Fn(&DeadLetter) -> bool) -> Vec<DeadLetter> {
-        self.letters.extract_if(.., |letter| is_selected(letter)).collect()
+        self.attempts.get(&letter.received.place()).map_or(1, |attempts| *attempts as usize)
     }
 
     /// Marks the records that were resolved without a decision when the topic was read, so that they can expire.
-    async fn mark_resolved(&mut self) -> Result<()> {
+    pub(super) async fn mark_resolved(&mut self) -> Result<()> {
         let Some(Unmarked { ends, unresolved, late_copies }) = self.unmarked.take() else { return Ok(()) };
 
         // Without a decision of its own, a late copy would be unresolved once its original has expired.
@@ -185,25 +153,14 @@ impl Queue {
         expiry::mark(&self.client, &self.topic, &read, &unresolved, MARKER).await
     }
 
-    /// Leaves out a dead letter whose header names another topic, because it must not change that topic's events.
-    fn originals<'a>(&self, letters: &'a [DeadLetter]) -> Vec<Original<'a>> {
-        let original = |letter: &'a DeadLetter| {
-            let loaded = self.loaded.get(&letter.received.place());
-            Original { letter, omissions: loaded.map(|loaded| loaded.omissions.clone()).unwrap_or_default() }
-        };
-        letters.iter().filter(|letter| letter.origin.topic == self.event_topic).map(original).collect()
-    }
-
-    async fn holds_without_rows(&self) -> Result<BTreeSet<Position>> {
+    pub(super) async fn holds_without_rows(&self) -> Result<BTreeSet<Position>> {
         waiting_rows::holds_without_rows(Session::new(&self.client, &self.consumer), &self.event_topic).await
     }
 
-    /// The ids of the events whose dead letters were not taken.
+    /// The ids of the events whose dead letters are not selected.
     pub(crate) fn remaining_events(&self) -> BTreeSet<EventId> {
         // A receiver applies a blocked copy without another decision, so that copy must not keep a discarded event.
-        let unread = self.unread.iter().filter(|entry| !(self.is_receiver && entry.is_blocked));
-        let unread = unread.filter_map(|entry| entry.event);
-        self.letters.iter().filter_map(envelope).map(|event| event.event_id).chain(unread).collect()
+        let remaining = self.unselected.iter().filter(|entry| !(self.is_receiver && entry.is_blocked));
+        remaining.filter_map(|entry| entry.event).collect()
     }
-
 }

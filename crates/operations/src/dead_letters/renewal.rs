@@ -3,12 +3,16 @@
 //! The copy has the same bytes, so it keeps the time of the failure. Every release counts only a record's latest dead
 //! letter, and two consoles therefore need no lock. `index.rs` recognises a copy whose original was resolved meanwhile.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use messaging::{Group, KafkaOptions, Offsets, internal::topic_settings};
+use messaging::{KafkaOptions, Offsets, admin::topic_settings, group::Group};
 
-use super::{Queue, Subscription};
-use crate::Result;
+use super::{
+    Queue, Subscription, batches,
+    expiry::{self, Positions},
+    queue::MARKER,
+};
+use crate::{Error, Result, ranges::TIMEOUT, timestamp::unix_ms_ago};
 
 /// The retention of the topics that Brew creates. It is assumed if the ACLs or the broker hide a topic's settings.
 const DEFAULT_RETENTION: Duration = Duration::from_hours(7 * 24);
@@ -34,16 +38,15 @@ impl Renewer {
 
         let group = Group::new(kafka, &subscription.consumer)?;
         let topics = std::slice::from_ref(&topic);
-        let due_time =
-            UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(retention / RENEWALS_PER_RETENTION);
+        let due_time = unix_ms_ago(retention / RENEWALS_PER_RETENTION);
         let ends = group.ends(topics).await?;
-        let due = group.at_time(topics, due_time.as_millis() as i64).await?.zip(&ends, i64::min);
+        let due = group.at_time(topics, due_time).await?.zip(&ends, i64::min);
         // A broker that cannot search by time, such as the embedded one, finds no record here. Otherwise all of its
         // dead letters would always be due.
         let oldest = group.at_time(topics, 0).await?;
 
         if due != self.checked && !oldest.has_reached(&due) {
-            Queue::open(subscription, kafka).await?.renew(subscription, &due).await?;
+            renew_due(&mut Queue::open(subscription, kafka).await?, subscription, &due).await?;
         }
         self.checked = due;
         Ok(retention / CHECKS_PER_RETENTION)
@@ -63,14 +66,8 @@ async fn renew_due(queue: &mut Queue, subscription: &Subscription, due: &Offsets
     let mut safe = parked;
     for batch in Vec::from_iter(batches(&to_copy)) {
         let letters = queue.load(batch).await?;
-        let mut copies = Vec::new();
-        for letter in &letters {
-            if let Some(loaded) = queue.loaded.get(&letter.received.place()) {
-                copies.push((letter, &loaded.omissions));
-                safe.insert((letter.received.partition, letter.received.offset));
-            }
-        }
-        let outcome = renew(&queue.kafka, &copies, TIMEOUT).await?;
+        safe.extend(letters.iter().map(|letter| (letter.received.partition, letter.received.offset)));
+        let outcome = messaging::dead_letter::renew(&queue.kafka, &letters, TIMEOUT).await?;
         if outcome.acks.iter().any(Option::is_none) {
             let why = outcome.why().unwrap_or_default();
             return Err(Error::Unfinished(format!(

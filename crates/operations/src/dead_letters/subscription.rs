@@ -16,6 +16,10 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    pub(crate) fn new(database: &Database, topic: &str, consumer: &str) -> Self {
+        Self { database: database.clone(), topic: topic.to_owned(), consumer: consumer.to_owned() }
+    }
+
     /// The name of this subscription's dead letter topic.
     pub fn dead_letter_topic(&self) -> String {
         topic::dead_letter(&self.topic, &self.consumer)

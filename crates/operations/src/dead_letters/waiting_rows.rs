@@ -7,21 +7,19 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use events::internal::RawRecord;
+use database::Decider;
 use inbox::{
-    Action,
-    internal::{
-        NO_ID_IN_REASON, Session,
-        waiting::{self, NewEvent},
-    },
+    Session,
+    decisions::Action,
+    reasons::NO_ID_IN_REASON,
+    waiting::{self, NewEvent, RawRecord},
 };
-use messaging::{DeadLetter, internal::Omissions};
-use outbox::Decider;
+use messaging::{Header, dead_letter::DeadLetter};
 use tokio_postgres::types::Type;
 
 use super::{
-    envelope,
     index::{Position, positions},
+    letter::envelope,
 };
 use crate::{Result, timestamp};
 
@@ -54,19 +52,33 @@ const RECORD: &str = "
       from unnest($4, $5, $6, $7) as letter (topic, partition, record_offset, origin)";
 
 /// The record that a dead letter is a copy of.
-pub(super) struct Original<'a> {
-    pub(super) letter: &'a DeadLetter,
-    pub(super) omissions: Omissions,
+struct Original<'a> {
+    letter: &'a DeadLetter,
 }
 
 impl Original<'_> {
+    /// Leaves out a dead letter whose header names another topic, because it must not change that topic's events.
+    fn of<'a>(letters: &'a [DeadLetter], topic: &str) -> Vec<Original<'a>> {
+        letters
+            .iter()
+            .filter(|letter| letter.origin.topic == topic)
+            .map(|letter| Original { letter })
+            .collect()
+    }
+
     fn raw(&self) -> RawRecord<'_> {
-        self.omissions.raw(&self.letter.received, self.letter.original_headers())
+        let headers = self.letter.original_headers();
+        RawRecord {
+            key: self.letter.received.nullable_key(),
+            value: self.letter.received.nullable_value(),
+            header_names: headers.iter().map(Header::raw_name).collect(),
+            header_values: headers.iter().map(|header| header.value.as_deref()).collect(),
+        }
     }
 
     fn key(&self) -> Option<String> {
         let record = &self.letter.received;
-        (!self.omissions.has_null_key).then(|| waiting::key_text(&record.key, record.aggregate()))
+        record.nullable_key().map(|key| waiting::key_text(key, record.aggregate()))
     }
 
     /// Returns the ids of this record's waiting events, in any generation.
@@ -140,10 +152,10 @@ pub(super) async fn holds_without_rows(session: Session<'_>, topic: &str) -> Res
     positions(&session.query(HOLDS_WITHOUT_ROWS, &[(&topic, Type::TEXT)]).await?)
 }
 
-/// Makes the waiting event of each record due, or imports the record if it has none.
-pub(super) async fn wake_or_import(session: Session<'_>, originals: &[Original<'_>]) -> Result<()> {
+/// Schedules an immediate retry of each record's waiting event, or imports the record if it has none.
+pub(super) async fn wake_or_import(session: Session<'_>, topic: &str, letters: &[DeadLetter]) -> Result<()> {
     let mut rows = Vec::new();
-    for original in originals {
+    for original in Original::of(letters, topic) {
         let found = original.rows(session).await?;
         if found.is_empty() {
             rows.push(original.import(session).await?);
@@ -157,9 +169,9 @@ pub(super) async fn wake_or_import(session: Session<'_>, originals: &[Original<'
 }
 
 /// Deletes the waiting event and the hold of each record.
-pub(super) async fn delete(session: Session<'_>, originals: &[Original<'_>]) -> Result<()> {
+pub(super) async fn delete(session: Session<'_>, topic: &str, letters: &[DeadLetter]) -> Result<()> {
     let mut rows = Vec::new();
-    for original in originals {
+    for original in Original::of(letters, topic) {
         let found = original.rows(session).await?;
         if found.is_empty() {
             original.release(session).await?;

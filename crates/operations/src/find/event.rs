@@ -1,11 +1,11 @@
 //! The result of a search.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use uuid::Uuid;
 
-use crate::consumers::ConsumerResult;
+use crate::consumers::{ConsumerResult, EventState};
 
-/// The result of [`find`].
+/// The result of [`find`](super::find).
 #[derive(Default, Serialize)]
 pub struct Search {
     /// The matching events, oldest first.
@@ -55,26 +55,30 @@ pub struct Event {
     /// duplicates.
     pub records: Vec<String>,
     /// The outcome at each consumer of the topic.
-    pub verdicts: Vec<Verdict>,
-    /// The same outcomes, with the states and the targets of the other commands.
-    #[serde(skip)]
-    #[doc(hidden)]
+    #[serde(rename = "verdicts", serialize_with = "as_verdicts")]
     pub results: Vec<ConsumerResult>,
     /// The row's publish time. For an unpublished row, this is the creation time.
     #[serde(skip)]
-    unix_ms: i64,
+    pub(super) unix_ms: i64,
 }
 
-/// The outcome of an event at one consumer.
+/// The outcome of an event at one consumer, in the words that docs/operations/console.md gives for a search's JSON.
 #[derive(Serialize)]
-pub struct Verdict {
-    /// The consumer's name.
-    pub consumer: String,
-    /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. The inbox has
-    /// both applied and discarded events, and telling them apart needs the position of the event's Kafka record. The
-    /// outcome is `applied or discarded` if an operator discarded a record that the search did not find, at the time
-    /// when this event entered the inbox. A receiver's event can also be `waiting` or `skipped`.
-    pub outcome: &'static str,
-    /// Why the consumer dead-lettered the event, or why the event is waiting or was skipped.
-    pub reason: Option<String>,
+struct Verdict<'a> {
+    consumer: &'a str,
+    outcome: &'static str,
+    reason: Option<&'a str>,
+}
+
+fn as_verdicts<S: Serializer>(results: &[ConsumerResult], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(results.iter().map(|result| {
+        let outcome = match result.state {
+            _ if result.has_dead_letter => "dead-lettered",
+            EventState::Queued | EventState::Retrying | EventState::Parked => "waiting",
+            EventState::Missing => "dead-lettered",
+            EventState::Skipped => "skipped",
+            state => state.label(),
+        };
+        Verdict { consumer: &result.consumer, outcome, reason: result.reason.as_deref() }
+    }))
 }

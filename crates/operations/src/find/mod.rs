@@ -3,22 +3,19 @@
 //! The outbox has no full index on the aggregate id or the event id, because such an index would slow down every
 //! insert. A search therefore scans a limited range of the newest rows, and reports which range it scanned.
 
+mod event;
 mod records;
 mod rows;
 mod verdicts;
 
-use std::time::Duration;
-
 use messaging::KafkaOptions;
-use serde::Serialize;
-use uuid::Uuid;
 
-use crate::{Database, Databases, Error, Pool, Result, consumers::results::ConsumerResult};
+use crate::{Database, Databases, Error, Pool, Result, timed};
+
+pub use event::{Event, Search};
 
 /// How many of each outbox's newest rows are searched by default.
 pub const DEFAULT_DEPTH: u32 = 100_000;
-/// The timeout for each step of a search: reading the outbox rows, the Kafka records and the inboxes.
-const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Finds the events whose aggregate id, outbox id or event id is `query`. If a database or Kafka is unreachable, the
 /// search still succeeds and lists the error in [`Search::problems`].
@@ -43,7 +40,7 @@ async fn search(
 ) -> Search {
     let (mut search, mut pool) = (Search::default(), Pool::default());
     for outbox in outboxes {
-        match with_timeout(&outbox.name, rows::find(&mut pool, outbox, wanted)).await {
+        match timed::search(&outbox.name, rows::find(&mut pool, outbox, wanted)).await {
             Ok((events, searched)) => {
                 search.events.extend(events);
                 search.searched.push(searched);
@@ -54,8 +51,8 @@ async fn search(
     search.events.sort_by_key(|event| (event.created_at.clone(), event.outbox_id));
     if !search.events.is_empty() {
         let followed = async {
-            with_timeout("Kafka", records::add(kafka, &mut search)).await?;
-            with_timeout("consumers", verdicts::add(databases, kafka, &mut search.events)).await
+            timed::search("Kafka", records::add(kafka, &mut search)).await?;
+            timed::search("consumers", verdicts::add(databases, kafka, &mut search.events)).await
         };
         match followed.await {
             Ok(skipped) => search
@@ -65,12 +62,4 @@ async fn search(
         }
     }
     search
-}
-
-/// Runs `work` with a timeout. The error message starts with `name`.
-pub(crate) async fn with_timeout<T>(name: &str, work: impl Future<Output = Result<T>>) -> Result<T, String> {
-    let done = tokio::time::timeout(TIMEOUT, work)
-        .await
-        .map_err(|_| format!("{name}: no answer within {TIMEOUT:?}"))?;
-    done.map_err(|error| format!("{name}: {}", telemetry::chain(&error)))
 }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use events::header;
-use messaging::{Group, KafkaOptions, Offsets, RangeReader};
+use messaging::{KafkaOptions, Offsets, group::Group, reader::RangeReader};
 
 use super::{Event, Search};
 use crate::Result;

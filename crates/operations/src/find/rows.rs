@@ -1,11 +1,13 @@
 //! Finds the outbox rows that have a given aggregate id, outbox id or event id.
 
-use outbox::Explanation;
-use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
+use outbox::{
+    admin::Explanation,
+    connector::{NO_STORED_ROWS, is_spill},
+};
 use uuid::Uuid;
 
 use super::Event;
-use crate::{Database, Pool, Result, connection::begin_search, list::payload_kind, timestamp};
+use crate::{Database, Pool, Result, connection::begin_search, list::page::payload_kind, timestamp};
 
 const MAX_MATCHES: i64 = 20;
 
@@ -25,11 +27,9 @@ pub(super) async fn find(
     database: &Database,
     wanted: Wanted<'_>,
 ) -> Result<(Vec<Event>, String)> {
-    let mut client = pool.take(database).await?;
-    if outbox::is_inbox_only(&client).await? {
-        pool.give_back(database, client);
+    let Some(mut client) = pool.take_outbox(database).await? else {
         return Ok((Vec::new(), format!("{}: the inbox", database.name)));
-    }
+    };
     let (query, id, depth) = match wanted {
         Wanted::AnyId { query, depth } => (Some(query), query.parse().ok(), depth),
         Wanted::Row(id) => (None, Some(id), 0),
@@ -61,8 +61,11 @@ pub(super) async fn find(
     for row in rows {
         let outbox_id = row.try_get("id")?;
         // Call `explain` only for unpublished rows, because it may briefly lock the row's shard.
-        let explained =
-            if row.try_get("published")? { None } else { outbox::explain(&mut client, outbox_id).await? };
+        let explained = if row.try_get("published")? {
+            None
+        } else {
+            outbox::admin::explain(&mut client, outbox_id).await?
+        };
         let blocked_by = explained.as_ref().and_then(|row| row.waits_for);
         let state = explained.as_ref().map_or("published", |row| row.state);
         events.push(Event {
@@ -84,7 +87,6 @@ pub(super) async fn find(
             trace_id: row.try_get("trace_id")?,
             unix_ms: row.try_get("unix_ms")?,
             records: Vec::new(),
-            verdicts: Vec::new(),
             results: Vec::new(),
         });
     }

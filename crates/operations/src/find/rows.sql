@@ -23,5 +23,6 @@ select id, created_at, event_id, attempts::integer, last_error, published_at is 
        substring(readable_headers ->> 'traceparent' from '^00-([0-9a-f]{32})-[0-9a-f]{16}-.[13579bdf]$') as trace_id,
        (extract(epoch from coalesce(published_at, created_at)) * 1000)::bigint as unix_ms
   from matches join outbox using (id, created_at),
-       lateral (select published_at is null and starts_with(last_error, 'the row cannot be read') as unreadable) failure,
+       lateral (select published_at is null
+                       and starts_with(last_error, 'the row cannot be read') as unreadable) failure,
        lateral (select case when unreadable then '{}' else headers end as readable_headers) derived

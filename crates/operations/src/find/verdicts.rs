@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use events::{header, topic};
 use messaging::KafkaOptions;
 
-use super::{Event, Verdict};
+use super::Event;
 use crate::{
     Databases, Error, Pool, Result,
-    consumers::results::{ConsumerResult, EventIds, EventState, consumer_results},
+    consumers::{ConsumerResult, EventIds, EventState, consumer_results},
     dead_letters::{self, Discovery, Queue, Subscription},
     error::Context,
     failures,
@@ -49,7 +49,7 @@ pub(super) async fn add(
         let consumed = dead_letters::consumed_topics(kafka, &consumer, &others).await?;
         for topic in others {
             let evidence = if consumed.contains(&topic) { Evidence::Offsets } else { Evidence::InboxOnly };
-            let subscription = Subscription { database: database.clone(), topic, consumer: consumer.clone() };
+            let subscription = Subscription::new(&database, &topic, &consumer);
             errors.extend(add_or_skip(&subscription, evidence, events).await);
         }
     }
@@ -93,7 +93,6 @@ async fn add_verdicts(
 
     for (event, result) in events.into_iter().zip(results) {
         if !(is_absent(&result) && matches!(evidence, Evidence::InboxOnly)) {
-            event.verdicts.push(released_verdict(&result));
             event.results.push(result);
         }
     }
@@ -111,23 +110,12 @@ fn ids_of(event: &Event) -> EventIds {
 }
 
 async fn add_dead_letter(queue: &mut Queue, ids: &EventIds, result: &mut ConsumerResult) -> Result<()> {
-    let found = queue.unread.iter().find(|entry| entry.event.is_some_and(|id| ids.contains(id.0))).copied();
-    queue.letters = queue.load(found.as_slice()).await?;
-    failures::of_queue(queue).for_each(|letter| result.set_dead_letter(&letter));
+    let found =
+        queue.unselected.iter().find(|entry| entry.event.is_some_and(|id| ids.contains(id.0))).copied();
+    let mut letters = queue.load(found.as_slice()).await?;
+    failures::of_dead_letters(queue, &letters).for_each(|letter| result.set_dead_letter(&letter));
 
     // A list of failures shortens the reason.
-    result.reason = queue.letters.pop().map(|letter| letter.reason);
+    result.reason = letters.pop().map(|letter| letter.reason);
     Ok(())
-}
-
-/// Scripts rely on the words of the released JSON.
-fn released_verdict(result: &ConsumerResult) -> Verdict {
-    let outcome = match result.state {
-        _ if result.has_dead_letter => "dead-lettered",
-        EventState::Queued | EventState::Retrying | EventState::Parked => "waiting",
-        EventState::Missing => "dead-lettered",
-        EventState::Skipped => "skipped",
-        state => state.label(),
-    };
-    Verdict { consumer: result.consumer.clone(), outcome, reason: result.reason.clone() }
 }

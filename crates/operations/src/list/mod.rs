@@ -1,22 +1,23 @@
 //! Lists the recent events of one or more outboxes, newest first.
 //!
 //! The outbox has no index on the topic, the type or the aggregate, because each index would slow down every insert.
-//! One page therefore reads at most [`DEPTH`] rows of each outbox, and reports which ids it read. The cursor continues
+//! One page therefore reads at most `DEPTH` rows of each outbox, and reports which ids it read. The cursor continues
 //! from there, so a page can be empty although older events match.
 
+pub(crate) mod page;
+mod query;
 mod rows;
 
-use std::{collections::VecDeque, time::SystemTime};
+use std::collections::VecDeque;
 
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
-use uuid::Uuid;
-
-use crate::{
-    Databases, Error, Pool, Result,
-    consumers::results::{ConsumerResult, EventIds},
-    timestamp,
+use self::{
+    query::{Filter, invalid},
+    rows::Scan,
 };
+use crate::{Databases, Pool, Result, timed};
+
+pub use page::{Page, Row};
+pub use query::{MAX_LIMIT, Query, STATES};
 
 /// If there are more outboxes than this, a query that names none lists only the first.
 const MAX_MERGED: usize = 10;
@@ -34,19 +35,16 @@ pub async fn list(pool: &mut Pool, databases: &Databases, query: &Query) -> Resu
     };
     let mut scans = Vec::new();
     for (outbox, highest_id) in outboxes.iter().zip(parse_cursor(&query.cursor, outboxes.len())?) {
-        scans.push(
-            match crate::find::with_timeout(&outbox.name, rows::scan(pool, outbox, &filter, highest_id)).await
-            {
-                Ok((scan, searched)) => {
-                    page.searched.push(format!("{}: {searched}", outbox.name));
-                    scan
-                }
-                Err(problem) => {
-                    page.problems.push(problem);
-                    Scan { rows: VecDeque::new(), next_id: highest_id }
-                }
-            },
-        );
+        scans.push(match timed::search(&outbox.name, rows::scan(pool, outbox, &filter, highest_id)).await {
+            Ok((scan, searched)) => {
+                page.searched.push(format!("{}: {searched}", outbox.name));
+                scan
+            }
+            Err(problem) => {
+                page.problems.push(problem);
+                Scan { rows: VecDeque::new(), next_id: highest_id }
+            }
+        });
     }
     // Take each outbox's rows only from the front, so that one id per outbox is enough to continue.
     while page.events.len() < filter.limit {
@@ -70,4 +68,3 @@ fn parse_cursor(cursor: &str, outboxes: usize) -> Result<Vec<i64>> {
     let ids: Option<Vec<i64>> = cursor.split('.').map(|id| id.parse().ok()).collect();
     ids.filter(|ids| ids.len() == outboxes).ok_or_else(|| invalid("cursor", "must come from the same query"))
 }
-

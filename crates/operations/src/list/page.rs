@@ -8,7 +8,6 @@ use crate::consumers::{ConsumerResult, EventIds};
 /// One page of events.
 #[derive(Default, Serialize, ToSchema)]
 #[schema(as = EventPage)]
-#[non_exhaustive]
 pub struct Page {
     /// The matching events, newest first.
     pub events: Vec<Row>,
@@ -23,7 +22,6 @@ pub struct Page {
 /// An outbox row.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Event)]
-#[non_exhaustive]
 pub struct Row {
     /// The outbox that holds the row.
     pub outbox: String,
@@ -47,16 +45,15 @@ pub struct Row {
     pub payload_kind: &'static str,
     /// The first 200 characters of the payload as JSON. A binary payload is a string in Base64.
     pub payload_preview: String,
+    /// The values by which a consumer can know the event.
     #[serde(skip)]
-    #[doc(hidden)]
     pub ids: EventIds,
     /// Only the console's Events page fills this in.
     #[serde(skip)]
-    #[doc(hidden)]
     pub results: Vec<ConsumerResult>,
 }
 
-/// Tells JSON, binary payloads and tombstones apart. `json` is the start of the stored payload.
+/// Distinguishes JSON, binary payloads and tombstones. `json` is the start of the stored payload.
 pub(crate) fn payload_kind(is_binary: bool, json: &str) -> &'static str {
     match (is_binary, json) {
         (false, _) => "json",

@@ -18,7 +18,6 @@ const DEFAULT_LIMIT: usize = 50;
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-#[non_exhaustive]
 pub struct Query {
     /// The outbox's name. The default is all outboxes, or the first one if there are more than ten.
     pub outbox: String,
@@ -41,24 +40,23 @@ pub struct Query {
     pub limit: Option<usize>,
     /// The events that have `state` at a consumer. They match it whatever their rows' state is.
     #[serde(skip)]
-    #[doc(hidden)]
     pub in_state_at_consumer: Vec<Uuid>,
 }
 
 /// A [`Query`] whose values have been checked.
-struct Filter<'a> {
-    state: Option<&'a str>,
-    in_state_at_consumer: &'a [Uuid],
-    topic: Option<&'a str>,
-    event_type: Option<&'a str>,
-    aggregate: Option<&'a str>,
-    since: Option<SystemTime>,
-    until: Option<SystemTime>,
-    limit: usize,
+pub(super) struct Filter<'a> {
+    pub(super) state: Option<&'a str>,
+    pub(super) in_state_at_consumer: &'a [Uuid],
+    pub(super) topic: Option<&'a str>,
+    pub(super) event_type: Option<&'a str>,
+    pub(super) aggregate: Option<&'a str>,
+    pub(super) since: Option<SystemTime>,
+    pub(super) until: Option<SystemTime>,
+    pub(super) limit: usize,
 }
 
 impl<'a> Filter<'a> {
-    fn of(query: &'a Query) -> Result<Self> {
+    pub(super) fn of(query: &'a Query) -> Result<Self> {
         let text = |field, value: &'a str| match value.contains('\0') {
             true => Err(invalid(field, "must not contain U+0000")),
             false => Ok(Some(value).filter(|value| !value.is_empty())),
@@ -88,6 +86,6 @@ impl<'a> Filter<'a> {
     }
 }
 
-fn invalid(field: &str, why: &str) -> Error {
+pub(super) fn invalid(field: &str, why: &str) -> Error {
     Error::Invalid(format!("{field}: {why}"))
 }

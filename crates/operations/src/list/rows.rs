@@ -2,26 +2,26 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
+use outbox::connector::{NO_STORED_ROWS, is_spill};
 use tokio_postgres::Transaction;
 use uuid::Uuid;
 
-use super::{DEPTH, Filter, Row, Scan, payload_kind};
-use crate::{Database, Pool, Result, connection::begin_search, consumers::results::EventIds, timestamp};
+use super::{Row, page::payload_kind, query::Filter};
+use crate::{Database, Pool, Result, connection::begin_search, consumers::EventIds, timestamp};
 
 /// The maximum number of rows that one page reads from each outbox.
-pub const DEPTH: i64 = 100_000;
+const DEPTH: i64 = 100_000;
 /// `created_at` is the transaction's start time, so a higher id can have an earlier time. The scan for `until`
 /// therefore starts at the first id that was created this much later.
 const TIME_SLACK: Duration = Duration::from_secs(60);
 const WHOLE_TABLE: &str = "outbox";
 
 /// What one page has read from one outbox.
-struct Scan {
+pub(super) struct Scan {
     /// The matching rows, with the highest id first.
-    rows: VecDeque<Row>,
+    pub(super) rows: VecDeque<Row>,
     /// The id at which to continue after all of `rows`, or 0 at the end.
-    next_id: i64,
+    pub(super) next_id: i64,
 }
 
 /// Reads the matching rows whose id is at most `highest_id`. Also returns a description of the ids that were read.
@@ -31,18 +31,18 @@ pub(super) async fn scan(
     filter: &Filter<'_>,
     highest_id: i64,
 ) -> Result<(Scan, String)> {
-    let mut client = pool.take(database).await?;
-    let found = match outbox::is_inbox_only(&client).await? {
-        true => (Scan { rows: VecDeque::new(), next_id: 0 }, "no outbox".to_owned()),
-        false => {
-            let tx = begin_search(&mut client).await?;
-            let (scan, searched) = scan_outbox(&tx, &database.name, filter, highest_id).await?;
-            tx.commit().await?;
-            (scan, if is_spill(&client).await? { format!("{searched}; {NO_STORED_ROWS}") } else { searched })
-        }
+    let Some(mut client) = pool.take_outbox(database).await? else {
+        return Ok((Scan { rows: VecDeque::new(), next_id: 0 }, "no outbox".to_owned()));
     };
+    let tx = begin_search(&mut client).await?;
+    let (scan, mut searched) = scan_outbox(&tx, &database.name, filter, highest_id).await?;
+    tx.commit().await?;
+
+    if is_spill(&client).await? {
+        searched += &format!("; {NO_STORED_ROWS}");
+    }
     pool.give_back(database, client);
-    Ok(found)
+    Ok((scan, searched))
 }
 
 async fn scan_outbox(
@@ -106,7 +106,7 @@ async fn scan_outbox(
 }
 
 /// Returns the table or subquery to search for rows in `state`. Failed rows have partial indexes, so even old ones are
-/// found on the first page. Those indexes are not in id order, so they are used only if they have under `DEPTH`
+/// found on the first page. Such an index is not in id order, so it is used only if it has fewer than `DEPTH`
 /// entries.
 async fn candidates(tx: &Transaction<'_>, state: Option<&str>) -> Result<String> {
     let condition = match state {
@@ -119,7 +119,7 @@ async fn candidates(tx: &Transaction<'_>, state: Option<&str>) -> Result<String>
     Ok(if count < DEPTH { failed } else { WHOLE_TABLE.to_owned() })
 }
 
-/// Adds those of `events` that are among the newest [`DEPTH`] rows, because event ids have no index.
+/// Adds the rows of `events` from among the newest [`DEPTH`] rows, because event ids have no index.
 fn with_recent_events(candidates: &str, events: &[Uuid]) -> String {
     let ids = Vec::from_iter(events.iter().map(Uuid::to_string)).join(",");
     format!(

@@ -8,6 +8,8 @@
 //! 3. Check that no outbox has a due timer or an unpublished row. The follow-ups are then in Kafka.
 //! 4. Check that the end offsets have not changed.
 
+mod consumer;
+mod obstacle;
 mod skips;
 
 use std::{
@@ -15,19 +17,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::internal::{ConsumerStatus, Session, watches::Watch};
-use messaging::{Group, KafkaOptions, Offsets, admin, internal::peek};
-use outbox::internal::{connector, timers};
+use inbox::{Session, watches::Watch};
+use messaging::{KafkaOptions, Offsets, admin, group::Group, reader::peek};
+use outbox::{connector, timers};
 
-use self::skips::Skips;
+use self::{consumer::Consumer, obstacle::MAX_LISTED_FAILURES, skips::Skips};
 use crate::{
     Database, Databases, Pool, Result,
     advice::Advisor,
-    consumers::{consumer_statuses, require_migrated},
-    dead_letters::{Queue, Subscription, consumed_topics, consumer_names},
-    failures::{self, Cause, Failure},
+    consumers::{access::require_migrated, consumer_statuses, names::consumer_names},
+    dead_letters::{Queue, Subscription, consumed_topics},
+    failures,
     watch::{cursors, start::PresumedStart, watches_in},
 };
+
+pub use obstacle::{NO_PROOF_ADVICE, Obstacle};
 
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const STORED_OFFSETS: &str = "
@@ -275,14 +279,12 @@ impl<'a> Outstanding<'a> {
         let name = format!("outbox {}", database.name);
         let options = self.advisor.for_outbox(database);
         let mut obstacles = Vec::new();
-        let mut client = self.pool.take(database).await?;
-        if outbox::is_inbox_only(&client).await? {
-            self.pool.give_back(database, client);
+        let Some(mut client) = self.pool.take_outbox(database).await? else {
             if consumers.iter().all(|consumer| consumer.database.url != database.url) {
                 obstacles.push(Obstacle::passing(format!("no consumer is registered in {}", database.name)));
             }
             return Ok(obstacles);
-        }
+        };
 
         // The table is read last, because timers and a connector's stream can move events into it.
         if timers::outlook(&client).await?.lateness.is_some() {
@@ -306,7 +308,7 @@ impl<'a> Outstanding<'a> {
             obstacles.extend(bridge.problem.as_ref().map(broken).map(Obstacle::lasting));
         }
 
-        let gauges = outbox::gauges(&mut client).await?;
+        let gauges = outbox::admin::gauges(&mut client).await?;
         self.pool.give_back(database, client);
         let unpublished = gauges.pending + gauges.parked;
         if unpublished > 0 {
@@ -335,11 +337,7 @@ impl<'a> Outstanding<'a> {
 
         let existing = crate::dead_letters::topics(self.kafka).await?;
         for topic in &consumer.topics {
-            let subscription = Subscription {
-                database: consumer.database.clone(),
-                topic: topic.clone(),
-                consumer: consumer.name.clone(),
-            };
+            let subscription = Subscription::new(consumer.database, topic, &consumer.name);
             if !existing.contains(&subscription.dead_letter_topic()) {
                 continue;
             }
@@ -347,10 +345,10 @@ impl<'a> Outstanding<'a> {
             let mut queue = Queue::open(&subscription, self.kafka).await?;
             let mut listed = queue.select(|_| true);
             listed.truncate(MAX_LISTED_FAILURES);
-            queue.letters = queue.load(&listed).await?;
+            let letters = queue.load(&listed).await?;
             let describe =
                 |failure| Obstacle::of_failure(&consumer.name, &failure, "dlq list", &consumer.options);
-            obstacles.extend(failures::of_queue(&queue).map(describe));
+            obstacles.extend(failures::of_dead_letters(&queue, &letters).map(describe));
         }
         Ok(obstacles)
     }

@@ -1,4 +1,4 @@
-//! Describes why an event is not applied yet, and what an operator can do.
+//! Describes the reasons why an event is not applied yet, each with its advice.
 
 use super::consumer::Consumer;
 use crate::failures::{Cause, Failure};
@@ -6,7 +6,7 @@ use crate::failures::{Cause, Failure};
 /// A plain retry would repeat the effects of a handler that lacks `inbox_accept`.
 pub const NO_PROOF_ADVICE: &str = "the handler must commit inbox_accept with this consumer's name and ce-id; a \
     retry can repeat its effects, so first read \"Events without proof\" in the runbook";
-const MAX_LISTED_FAILURES: usize = 10;
+pub(super) const MAX_LISTED_FAILURES: usize = 10;
 
 /// A reason why an event is not applied yet.
 pub struct Obstacle {
@@ -17,20 +17,20 @@ pub struct Obstacle {
 }
 
 impl Obstacle {
-    fn passing(text: String) -> Self {
+    pub(super) fn passing(text: String) -> Self {
         Self { text, needs_operator: false }
     }
 
-    fn lasting(text: String) -> Self {
+    pub(super) fn lasting(text: String) -> Self {
         Self { text, needs_operator: true }
     }
 
-    fn of_gap(Consumer { name, options, .. }: &Consumer<'_>, gap: &str) -> Self {
+    pub(super) fn of_gap(Consumer { name, options, .. }: &Consumer<'_>, gap: &str) -> Self {
         Self::lasting(format!("{name}: gap in {gap}; see `brewctl inbox status{options}`"))
     }
 
     /// `command` lists the failures, and `options` select their database.
-    fn of_failure(owner: &str, failure: &Failure, command: &str, options: &str) -> Self {
+    pub(super) fn of_failure(owner: &str, failure: &Failure, command: &str, options: &str) -> Self {
         let Failure { state, topic, aggregate_id, attempts, reason, target, .. } = failure;
         let advice = match failure.cause {
             Cause::MissingTopic | Cause::InvalidTopic => {

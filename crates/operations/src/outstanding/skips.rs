@@ -1,19 +1,16 @@
 //! Finds the events that a consumer with its own Kafka client has passed without applying them.
 
-use inbox::internal::{
+use inbox::{
     Session,
     watches::{self, Watch},
 };
-use messaging::{Group, KafkaOptions, Offsets};
+use messaging::{KafkaOptions, Offsets, group::Group};
 
 use super::{Consumer, MAX_LISTED_FAILURES, Obstacle};
 use crate::{
     Pool, Result,
     dead_letters::Subscription,
-    verify::{
-        inbox::{Matching, compare_inbox},
-        unapplied::describe_events,
-    },
+    verify::{Matching, compare_inbox, describe_events},
     watch::cursors,
 };
 
@@ -85,8 +82,7 @@ impl Skips<'_> {
     /// Describes the records from `from` on that the inbox lacks.
     async fn describe(&mut self, topic: &str, matching: &Matching, from: &Offsets) -> Result<Vec<String>> {
         let Consumer { database, name, .. } = self.consumer;
-        let subscription =
-            Subscription { database: (*database).clone(), topic: topic.to_owned(), consumer: name.clone() };
+        let subscription = Subscription::new(database, topic, name);
         let client = self.pool.take(database).await?;
         let found = compare_inbox(&client, self.kafka, &subscription, matching, from, self.ends).await?;
         self.pool.give_back(database, client);

@@ -1,6 +1,8 @@
 //! The coffee shop: its databases, consumers, gRPC clients and consistency checks.
 
+mod calls;
 pub mod client;
+pub mod login;
 pub mod money;
 pub mod reconcile;
 pub mod verify;
@@ -15,6 +17,8 @@ use messaging::KafkaOptions;
 use tokio_postgres::Client;
 
 use crate::{Error, Result, connect, database_url, error::Context};
+
+pub use calls::open_calls;
 
 /// order-service's database.
 pub const ORDERS: &str = "order_service";
@@ -59,6 +63,13 @@ impl Servers {
         let client = connect(&self.database_url(database)?).await;
         client.context(format!("cannot connect to database {database} (`make db-init` creates it)"))
     }
+
+    /// Like [`Self::open`], but fails if the service's outbox lacks a migration.
+    async fn open_current(&self, database: &str) -> Result<Client> {
+        let client = self.open(database).await?;
+        outbox::install::require_current(&client).await.context(format!("database {database}"))?;
+        Ok(client)
+    }
 }
 
 /// Lists the [`DATABASES`] that exist on the server at `url`.
@@ -80,15 +91,4 @@ pub async fn await_restore_check(client: &Client, limit: Duration) -> Result<()>
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
-}
-
-/// Describes the provider calls of `order` that are not done. `payments` is payment-service's database.
-#[doc(hidden)]
-pub async fn open_calls(payments: &crate::Database, order: &str) -> Result<Vec<String>> {
-    let sql = "
-        select format('%s is %s after %s attempt(s): %s', operation, replace(state, 'stuck', 'set aside'), attempts,
-                      coalesce(last_error, 'no response is stored, so read payment-service''s log'))
-          from gateway_calls where order_id = $1 and state <> 'done' order by id";
-    let rows = payments.open().await?.query(sql, &[&order]).await?;
-    Ok(rows.iter().map(|row| row.try_get(0)).collect::<std::result::Result<_, _>>()?)
 }

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use database::Decider;
 use futures::TryStreamExt;
-use outbox::Decider;
 use serde::Serialize;
 use tokio_postgres::{Client, Row};
 
@@ -33,7 +33,7 @@ pub struct Report {
 /// One line of a [`Report`].
 #[derive(Serialize)]
 pub struct Item {
-    /// What was recovered, lost or found missing. This is usually an order id.
+    /// The recovered, lost or missing item, usually an order id.
     pub subject: String,
     /// The details for the operator.
     pub detail: String,
@@ -121,7 +121,7 @@ pub async fn has_provider(servers: &Servers) -> Result<bool> {
 pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duration) -> Result<Vec<Report>> {
     let (has_provider, mut reports) = (has_provider(servers).await?, Vec::new());
     for target in &TARGETS {
-        let client = servers.open(target.database).await?;
+        let client = servers.open_current(target.database).await?;
         await_check(&client, since, wait).await.context(format!("database {}", target.database))?;
         let mut missing = Vec::new();
         for peer in target.peers.iter().filter(|one| has_provider || one.database != GATEWAY) {

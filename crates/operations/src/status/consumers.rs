@@ -1,5 +1,4 @@
-//! Reads each consumer's lag and dead letters from Kafka. Also reads the numbers of applied and skipped events from the
-//! consumer's metrics endpoint, and its waiting events, pause and gaps from its inbox.
+//! Reads each consumer's lag and dead letters from Kafka. Also reads its waiting events, pause and gaps from its inbox.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -7,25 +6,28 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::future::join_all;
+use inbox::Session;
 use messaging::{KafkaOptions, admin};
-use crate::{
-    Database, Databases, Pool,
-    dead_letters::{Discovery, ExpiredLetters, Subscription, consumed_topics, discover, topics},
-    internal::{Advisor, PresumedStart, Session, consumer_statuses, watches_in},
-};
-use outbox::internal::shell_word;
-use url::Url;
+use outbox::shell_word;
 
 use super::{
-    FailureList, Finding, Outbox, dead_letters,
-    group::{Consumer, Coverage, Followed},
+    Finding, Outbox, dead_letters,
+    followed::Followed,
+    group::{Consumer, Coverage},
     lag,
     newcomers::{self, Newcomer},
-    scrape::{events, scrape},
+    partitions::Budget,
     shop,
 };
-use crate::problem::{PANEL_TIMEOUT, Problem, Result, panel, panel_within};
+use crate::{
+    Database, Databases, Pool, Result,
+    advice::Advisor,
+    consumers::consumer_statuses,
+    dead_letters::{Discovery, ExpiredLetters, Subscription, consumed_topics, discover, topics},
+    failures::FailureList,
+    timed::{self, ReadError},
+    watch::{start::PresumedStart, watches_in},
+};
 
 /// The list of consumers is refreshed after `DISCOVERY_PAUSE_FACTOR` times the duration of the last refresh, within
 /// these limits.
@@ -37,22 +39,25 @@ const TIMEOUT_PER_DATABASE: Duration = Duration::from_millis(200);
 const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// One sample of all consumers.
 #[derive(Default)]
-pub(crate) struct Consumers {
-    pub(crate) all: Vec<Consumer>,
+pub struct Consumers {
+    /// The consumers, in the order of their names.
+    pub all: Vec<Consumer>,
     /// Each topic of each consumer, with or without a dead letter topic.
-    pub(crate) subscriptions: Vec<Subscription>,
+    pub subscriptions: Vec<Subscription>,
     /// One list for each dead letter topic that could be read.
-    pub(crate) dead_letters: Vec<Arc<FailureList>>,
+    pub dead_letters: Vec<Arc<FailureList>>,
     /// The subscriptions whose dead letter topics have records.
-    pub(super) renewable: Vec<Subscription>,
+    pub renewable: Vec<Subscription>,
     /// The consumers that have new dead letters and no known inbox, by name.
-    pub(crate) newcomers: BTreeMap<String, Newcomer>,
+    pub newcomers: BTreeMap<String, Newcomer>,
     /// The inbox of each consumer that needs a checker.
-    pub(super) watched: BTreeMap<String, Database>,
+    pub watched: BTreeMap<String, Database>,
     /// Whether a database that could not be searched may have more consumers.
-    pub(crate) may_lack_consumers: bool,
-    pub(crate) problems: Vec<Problem>,
+    pub may_lack_consumers: bool,
+    /// Why parts of the sample are unknown.
+    pub problems: Vec<ReadError>,
     /// The database that has caused one of `problems`, or whose consumer has.
     pub(super) unread: Option<Database>,
     /// A database that has an inbox without consumers, and no outbox.
@@ -60,9 +65,9 @@ pub(crate) struct Consumers {
     pub(super) shop_findings: Vec<Finding>,
 }
 
-pub(super) struct Reader<'a> {
+/// Samples consumers repeatedly. It needs several samples to recognise a stopped consumer.
+pub struct ConsumerReader<'a> {
     kafka: &'a KafkaOptions,
-    metrics: &'a [Url],
     advisor: &'a Advisor,
     is_hurried: bool,
     unread: Option<Database>,
@@ -72,15 +77,13 @@ pub(super) struct Reader<'a> {
     next_discovery: Option<Instant>,
     pool: Pool,
     dead_letters: dead_letters::Reader,
-    admin_ports: Vec<(Url, reqwest::Client)>,
 }
 
-impl<'a> Reader<'a> {
-    /// `metrics` are the URLs of the consumers' admin ports.
-    pub(super) fn new(kafka: &'a KafkaOptions, metrics: &'a [Url], advisor: &'a Advisor) -> Self {
+impl<'a> ConsumerReader<'a> {
+    /// Connects later.
+    pub fn new(kafka: &'a KafkaOptions, advisor: &'a Advisor) -> Self {
         Self {
             kafka,
-            metrics,
             advisor,
             is_hurried: false,
             unread: None,
@@ -90,7 +93,6 @@ impl<'a> Reader<'a> {
             next_discovery: None,
             pool: Pool::default(),
             dead_letters: dead_letters::Reader::default(),
-            admin_ports: Vec::new(),
         }
     }
 
@@ -103,7 +105,8 @@ impl<'a> Reader<'a> {
         self.consumers.values().any(|followed| followed.is_undecided_since(time))
     }
 
-    pub(super) async fn read(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Consumers {
+    /// Takes one sample. The latest sample of the `outboxes` supplies the topics in which new consumers are sought.
+    pub async fn read(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Consumers {
         self.unread = None;
         let mut found = match self.read_groups(databases, outboxes).await {
             Ok(problems) => Consumers {
@@ -113,8 +116,9 @@ impl<'a> Reader<'a> {
                 empty_inbox: self.empty_inbox.clone(),
                 ..Consumers::default()
             },
-            Err(problem) => {
+            Err(error) => {
                 self.consumers.values_mut().for_each(|followed| followed.consumer.lag_history.record(None));
+                let problem = ReadError::of("the consumer groups in Kafka", &error);
                 return Consumers { problems: vec![problem], ..Consumers::default() };
             }
         };
@@ -122,13 +126,6 @@ impl<'a> Reader<'a> {
         found.may_lack_consumers = self.next_discovery.is_none();
         found.subscriptions = self.consumers.values().flat_map(Followed::all_subscriptions).collect();
 
-        let mut metrics = String::new();
-        for scraped in join_all(self.admin_ports.iter().map(scrape)).await {
-            match scraped {
-                Ok(text) => metrics += &(text + "\n"),
-                Err(problem) => found.problems.push(problem),
-            }
-        }
         for followed in self.consumers.values_mut() {
             let options =
                 followed.database().map(|database| self.advisor.for_inbox(database)).unwrap_or_default();
@@ -137,13 +134,11 @@ impl<'a> Reader<'a> {
 
             let Followed { consumer, subscriptions, group, .. } = followed;
             consumer.lag_history.record(consumer.lag.map(|lag| lag as f64));
-            consumer.applied = events(&metrics, &consumer.name, "inserted");
-            consumer.skipped = events(&metrics, &consumer.name, "skipped").or(consumer.applied.map(|_| 0));
             consumer.dead_letters = (!subscriptions.is_empty()).then_some(0);
             let mut gaps = Vec::new();
             for subscription in subscriptions {
                 let read = self.dead_letters.read(subscription, group, self.kafka, consumer.missing);
-                match panel(&subscription.dead_letter_topic(), read).await {
+                match timed::read(&subscription.dead_letter_topic(), read).await {
                     Ok(dead_letters::Letters { unresolved, expired, has_records }) => {
                         consumer.dead_letters = consumer.dead_letters.map(|count| count + unresolved.total);
                         found.dead_letters.push(unresolved);
@@ -163,27 +158,26 @@ impl<'a> Reader<'a> {
         found
     }
 
-    /// Finds the consumers, and reads their statuses and lags. Returns what could not be read.
-    async fn read_groups(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<Problem>> {
-        let subject = "the consumer groups in Kafka";
-        let limit = PANEL_TIMEOUT + TIMEOUT_PER_DATABASE * databases.all().len() as u32;
+    /// Finds the consumers, and reads their statuses and lags. Returns the errors of single sources.
+    async fn read_groups(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<ReadError>> {
+        let limit = timed::TIMEOUT + TIMEOUT_PER_DATABASE * databases.all().len() as u32;
         let began = Instant::now();
         let mut problems = Vec::new();
 
         if self.next_discovery.is_none_or(|due| due <= began) {
-            problems = panel_within(limit, subject, self.discover(databases, outboxes)).await?;
+            problems = timed::within(limit, self.discover(databases, outboxes)).await?;
             let (shortest, longest) = DISCOVERY_INTERVAL;
             let pause = (began.elapsed() * DISCOVERY_PAUSE_FACTOR).clamp(shortest, longest);
             // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
             self.next_discovery = problems.is_empty().then_some(began + pause);
         }
         problems.extend(self.read_statuses().await);
-        problems.extend(panel_within(limit, subject, self.read_lags()).await?);
+        problems.extend(timed::within(limit, self.read_lags()).await?);
         Ok(problems)
     }
 
-    /// Reads each inbox once, and returns the problems of those that could not be read.
-    async fn read_statuses(&mut self) -> Vec<Problem> {
+    /// Reads each inbox once, and returns an error for each unreadable one.
+    async fn read_statuses(&mut self) -> Vec<ReadError> {
         let mut inboxes = BTreeMap::new();
         for followed in self.consumers.values_mut() {
             followed.consumer.statuses.clear();
@@ -196,7 +190,7 @@ impl<'a> Reader<'a> {
         let mut problems = Vec::new();
         for inbox in inboxes.values() {
             let subject = format!("the consumers in {}", inbox.name);
-            if let Err(problem) = panel(&subject, self.read_inbox(inbox)).await {
+            if let Err(problem) = timed::read(&subject, self.read_inbox(inbox)).await {
                 problems.push(problem);
                 self.unread = Some(inbox.clone());
             }
@@ -226,9 +220,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the problems of the groups that Kafka's ACLs hide. They must not hide the other groups too.
-    async fn read_lags(&mut self) -> Result<Vec<Problem>> {
+    async fn read_lags(&mut self) -> Result<Vec<ReadError>> {
         let mut problems = Vec::new();
-        let mut budget = lag::Budget { is_hurried: self.is_hurried, is_spent: false };
+        let mut budget = Budget { is_hurried: self.is_hurried, is_spent: false };
         for followed in self.consumers.values_mut() {
             let read = lag::read(followed, self.kafka, &mut budget).await;
             if read.is_err() {
@@ -241,8 +235,7 @@ impl<'a> Reader<'a> {
                 Err(error) if is_refusal(&error) => {
                     consumer.lag = None;
                     consumer.lag_by_topic.clear();
-                    problems
-                        .push(Problem::unreadable(&format!("the group {}", consumer.group), error.into()));
+                    problems.push(ReadError::of(&format!("the group {}", consumer.group), &error));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -250,10 +243,10 @@ impl<'a> Reader<'a> {
         Ok(problems)
     }
 
-    async fn discover(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<Problem>> {
+    async fn discover(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<ReadError>> {
         let kafka = self.kafka;
         let mut unowned = topics(kafka).await?;
-        let Discovery { subscriptions, inboxes, errors, unread, .. } = discover(databases, &unowned).await;
+        let Discovery { subscriptions, inboxes, errors, unread } = discover(databases, &unowned).await;
         self.unread = unread;
         unowned.retain(|topic| subscriptions.iter().all(|one| one.dead_letter_topic() != *topic));
         // Nothing shows which topics the consumer of an empty inbox reads, so any dead letter can be its own.
@@ -265,7 +258,7 @@ impl<'a> Reader<'a> {
         let subscribed = subscriptions.iter().map(|one| &one.topic);
         let known_topics: BTreeSet<String> = published.chain(subscribed).cloned().collect();
         let search = self.newcomers.read(kafka, unowned, self.empty_inbox.is_none().then_some(&known_topics));
-        let searched = panel_within(NEWCOMERS_TIMEOUT, "the dead letters of new consumers", search).await;
+        let searched = timed::within(NEWCOMERS_TIMEOUT, search).await;
 
         let names: BTreeSet<&String> = subscriptions
             .iter()
@@ -295,18 +288,10 @@ impl<'a> Reader<'a> {
                 followed.consumer.topics = consumed_topics(kafka, name, &all).await?;
             }
         }
-        for url in &self.metrics[self.admin_ports.len()..] {
-            let builder = telemetry::proxy::client_for(url.as_str());
-            // Build the HTTP client on a blocking thread, because it reads the system's certificates.
-            let client =
-                tokio::task::spawn_blocking(|| builder.build()).await.map_err(Problem::unavailable)?;
-            let url = url.join("metrics").map_err(Problem::unavailable)?;
-            self.admin_ports.push((url, client.map_err(Problem::unavailable)?));
-        }
         Ok(errors
             .into_iter()
-            .map(|error| Problem::unreadable("the list of consumers", error.into()))
-            .chain(searched.err())
+            .map(|error| ReadError::of("the list of consumers", &error))
+            .chain(searched.err().map(|error| ReadError::of("the dead letters of new consumers", &error)))
             .collect())
     }
 
@@ -323,7 +308,7 @@ impl<'a> Reader<'a> {
 
         // The database can also have an outbox that is not sampled yet. That sample reports any error.
         let client = self.pool.take(database).await.ok()?;
-        let is_inbox_only = outbox::is_inbox_only(&client).await.ok()?;
+        let is_inbox_only = outbox::install::is_inbox_only(&client).await.ok()?;
         self.pool.give_back(database, client);
         is_inbox_only.then(|| database.clone())
     }
@@ -365,7 +350,9 @@ async fn check_for_missing_events(followed: &mut Followed, kafka: &KafkaOptions,
         }
         ([inbox], None) => {
             let subject = format!("the inbox of {}", consumer.name);
-            found.problems.extend(panel(&subject, losses.check(consumer, inbox, group, kafka)).await.err());
+            found
+                .problems
+                .extend(timed::read(&subject, losses.check(consumer, inbox, group, kafka)).await.err());
         }
         // The shop's consumers have no entry in `inboxes`, and always store their offsets.
         _ if inboxes.is_empty() || has_stored_offsets => consumer.coverage = Coverage::Complete,

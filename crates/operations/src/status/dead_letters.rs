@@ -7,26 +7,18 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use messaging::{Group, KafkaOptions, Offsets};
-use crate::{
-    Pool,
-    actions::MAX_TARGETS,
-    dead_letters::{ExpiredLetters, Queue, Subscription},
-    failures::{self, Failure},
-    internal::batches,
-};
-use serde::Serialize;
-use tokio::time::timeout;
+use messaging::{KafkaOptions, Offsets, group::Group};
 use tokio_postgres::types::Type;
 use tokio_util::task::AbortOnDropHandle;
-use utoipa::ToSchema;
 
-use crate::problem::{Problem, Result};
+use crate::{
+    Error, Pool, Result,
+    dead_letters::{ExpiredLetters, Queue, Subscription, batches},
+    failures::{self, FailureList, MAX_FAILURES},
+    timed,
+};
 
-pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// The maximum number of failures that are listed for each outbox and each dead letter topic.
-pub(crate) const MAX_FAILURES: usize = MAX_TARGETS;
+const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Fails quickly if the tables are locked, so that each sample does not leave one more session waiting for the lock.
 const FAIL_IF_LOCKED: &str =
@@ -34,20 +26,6 @@ const FAIL_IF_LOCKED: &str =
 const COUNTS: &str = "
     select (select count(*) from dead_letter_decisions where topic = $1) as decisions,
            (select count(distinct aggregate_id) from dead_letter_waits where consumer = $2) as held_keys";
-
-/// The failures of one outbox, one receiver or one dead letter topic.
-#[derive(Clone, Default, Serialize, ToSchema)]
-pub(crate) struct FailureList {
-    /// The name of the outbox, of the receiver's database or of the dead letter topic.
-    pub(crate) source: String,
-    /// For waiting events, the name of their consumer.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) consumer: Option<String>,
-    /// The number of failures, including those that are not listed.
-    pub(crate) total: usize,
-    /// The first 500 failures, in the order in which they should be redriven.
-    pub(crate) failures: Vec<Failure>,
-}
 
 /// The state of one dead letter topic.
 pub(super) struct Letters {
@@ -79,7 +57,7 @@ pub(super) struct Reader {
 /// One read of a topic. It has its own task, because a large topic takes longer than one sample waits.
 struct Scan {
     version: Version,
-    result: Shared<BoxFuture<'static, Result<Arc<FailureList>>>>,
+    result: Shared<BoxFuture<'static, Result<Arc<FailureList>, String>>>,
 }
 
 impl Reader {
@@ -126,14 +104,14 @@ impl Reader {
         let is_usable =
             |scan: &Scan| scan.result.peek().is_none_or(|result| result.is_ok() && scan.version == version);
         let scan = self.scans.remove(&key).filter(is_usable).unwrap_or_else(|| {
-            let task = AbortOnDropHandle::new(tokio::spawn(timeout(
-                SCAN_TIMEOUT,
-                list(subscription.clone(), kafka.clone()),
-            )));
-            let result = async { task.await.map_err(Problem::unavailable)?.map_err(Problem::unavailable)? };
+            let read = timed::within(SCAN_TIMEOUT, list(subscription.clone(), kafka.clone()));
+            let task = AbortOnDropHandle::new(tokio::spawn(read));
+            let result =
+                async { task.await? }.map(|read: Result<_>| read.map_err(|error| telemetry::chain(&error)));
             Scan { version, result: result.boxed().shared() }
         });
-        let unresolved = self.scans.entry(key).or_insert(scan).result.clone().await?;
+        let unresolved =
+            self.scans.entry(key).or_insert(scan).result.clone().await.map_err(Error::Unfinished)?;
         Ok(Letters { unresolved, expired, has_records: true })
     }
 }
@@ -147,8 +125,8 @@ async fn list(subscription: Subscription, kafka: KafkaOptions) -> Result<Arc<Fai
     });
     let mut failures = Vec::new();
     for batch in Vec::from_iter(batches(&listed)) {
-        queue.letters = queue.load(batch).await?;
-        failures.extend(failures::of_queue(&queue));
+        let letters = queue.load(batch).await?;
+        failures.extend(failures::of_dead_letters(&queue, &letters));
     }
     Ok(Arc::new(FailureList { source: queue.topic, consumer: None, total, failures }))
 }

@@ -28,7 +28,8 @@ impl Level {
 /// Something that needs an operator's attention.
 #[derive(Clone, Serialize)]
 pub struct Finding {
-    pub(crate) kind: Kind,
+    /// The condition, as scripts name it.
+    pub kind: Kind,
     /// Whether it is known to be wrong.
     pub level: Level,
     /// Names the outbox or the consumer, and its condition.
@@ -40,7 +41,8 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(crate) fn new(kind: Kind, summary: impl Into<String>, command: String) -> Self {
+    /// Creates a finding without a detail. The level follows from `kind`.
+    pub fn new(kind: Kind, summary: impl Into<String>, command: String) -> Self {
         let level = match kind {
             Kind::NotChecked
             | Kind::Unreachable
@@ -55,21 +57,5 @@ impl Finding {
 
     pub(super) fn because(self, detail: impl ToString) -> Self {
         Self { detail: Some(detail.to_string()), ..self }
-    }
-
-    /// The page that has the details.
-    pub(crate) fn path(&self) -> &'static str {
-        match self.kind {
-            Kind::BrokenBridge | Kind::StoppedStream | Kind::SchemaDrift | Kind::MissingFromKafka => {
-                "/health"
-            }
-            Kind::RetainedWal | Kind::FullNotifyQueue => "/health",
-            Kind::OverdueTimers => "/timers",
-            Kind::FailedRows | Kind::DeadLetters | Kind::ConsumerGap | Kind::ConsumerPaused => "/failures",
-            Kind::ParkedEvents | Kind::RetryingEvents | Kind::OldWaitingEvents | Kind::UnprunedInbox => {
-                "/failures"
-            }
-            _ => "/",
-        }
     }
 }

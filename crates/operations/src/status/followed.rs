@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use inbox::internal::watches::Watch;
-use messaging::{Group, KafkaOptions};
+use inbox::watches::Watch;
+use messaging::{KafkaOptions, group::Group};
 
 use super::{group::Consumer, losses::Losses, partitions::Partitions};
 use crate::{Database, Result, dead_letters::Subscription, watch::start::PresumedStart};
@@ -58,11 +58,9 @@ impl Followed {
     pub(super) fn all_subscriptions(&self) -> Vec<Subscription> {
         let mut all = self.subscriptions.clone();
         for inbox in self.inboxes.iter().filter(|_| self.subscriptions.is_empty()) {
-            all.extend(self.consumer.topics.iter().map(|topic| Subscription {
-                database: inbox.clone(),
-                topic: topic.clone(),
-                consumer: self.consumer.name.clone(),
-            }));
+            all.extend(
+                self.consumer.topics.iter().map(|topic| Subscription::new(inbox, topic, &self.consumer.name)),
+            );
         }
         all
     }

@@ -1,26 +1,17 @@
-//! One consumer's latest figures, and the state that lasts between its samples.
+//! One consumer's latest figures.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant, UNIX_EPOCH},
-};
+use std::collections::BTreeMap;
 
-use messaging::{Group, KafkaOptions};
-use crate::{
-    Database,
-    dead_letters::Subscription,
-    internal::{ConsumerStatus, PresumedStart, watches::Watch},
-};
+use inbox::{status::ConsumerStatus, watches::Watch};
 
-use super::{History, Kind, lag::Partitions, losses::Losses};
-use crate::problem::Result;
+use super::{History, Kind};
 
 /// The limit of the alert `ConsumerIsBehind`, for each topic.
 const BEHIND_RECORDS: i64 = 10_000;
 
 /// How thoroughly a consumer is checked for missing events.
 #[derive(Clone, Default)]
-pub(crate) enum Coverage {
+pub(super) enum Coverage {
     /// It is watched, or stores its offsets in its database.
     #[default]
     Complete,
@@ -35,51 +26,63 @@ pub(crate) enum Coverage {
 
 /// Why records that wait for a consumer may or may not mean that it has stopped.
 #[derive(Clone)]
-pub(crate) enum Doubt {
+pub enum Doubt {
     /// A release may have dropped this topic on purpose.
     UnreadTopic(String),
+    /// Why the lag is uncertain.
     Lag(String),
 }
 
 /// A condition that needs an operator's attention.
-pub(crate) struct Warning {
+pub struct Warning {
     pub(super) kind: Kind,
-    pub(crate) label: &'static str,
+    /// The word that pages show.
+    pub label: &'static str,
 }
 
+/// One sample of a consumer.
 #[derive(Clone, Default)]
-pub(crate) struct Consumer {
-    pub(crate) name: String,
+pub struct Consumer {
+    /// Its name in the inbox.
+    pub name: String,
     /// The name of its Kafka consumer group. Only a watch can give it another name than the consumer's.
-    pub(crate) group: String,
+    pub(super) group: String,
     /// The options with which `brewctl` selects this consumer and its database.
     pub(super) options: String,
-    pub(crate) watch: Option<Watch>,
-    pub(crate) topics: Vec<String>,
+    pub(super) watch: Option<Watch>,
+    /// The topics that it reads.
+    pub topics: Vec<String>,
     /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the
     /// group has committed no offset and is not known to be one of Brew's own.
-    pub(crate) lag: Option<i64>,
-    pub(crate) lag_by_topic: BTreeMap<String, i64>,
-    pub(crate) members: Vec<String>,
+    pub lag: Option<i64>,
+    /// The lag of each topic. It is empty if the lag is unknown.
+    pub lag_by_topic: BTreeMap<String, i64>,
+    /// The group's members, unless it is rebalancing.
+    pub members: Vec<String>,
     /// The number of known events that the group has passed, and that the inbox lacks.
-    pub(crate) missing: usize,
-    pub(crate) coverage: Coverage,
+    pub missing: usize,
+    pub(super) coverage: Coverage,
     /// Whether Kafka has refused the last request about the group, so that its figures are unknown.
-    pub(crate) is_refused: bool,
-    pub(crate) lag_history: History,
+    pub is_refused: bool,
+    /// The lag in the last hour.
+    pub lag_history: History,
     /// Whether records are waiting, and the consumer is either stuck or not running.
-    pub(crate) is_stopped: bool,
-    pub(crate) doubt: Option<Doubt>,
+    pub is_stopped: bool,
+    /// Why `is_stopped` may be wrong.
+    pub doubt: Option<Doubt>,
     /// `None` if the consumer has no dead letter topic, or if one could not be read.
-    pub(crate) dead_letters: Option<usize>,
-    pub(crate) applied: Option<i64>,
-    pub(crate) skipped: Option<i64>,
-    /// By the name of the database. An inbox that is unreadable or not migrated has no entry.
-    pub(crate) statuses: BTreeMap<String, ConsumerStatus>,
+    pub dead_letters: Option<usize>,
+    /// The events that it has applied since its start. The console reads this from the consumer's metrics.
+    pub applied: Option<i64>,
+    /// The duplicates that it has skipped since its start, also from its metrics.
+    pub skipped: Option<i64>,
+    /// By the name of the database. An unreadable inbox has no entry.
+    pub statuses: BTreeMap<String, ConsumerStatus>,
 }
 
 impl Consumer {
-    pub(crate) fn unchecked_reason(&self) -> Option<&str> {
+    /// Why the consumer is not checked for missing events.
+    pub fn unchecked_reason(&self) -> Option<&str> {
         match &self.coverage {
             Coverage::Unchecked { reason, .. } => Some(reason),
             Coverage::Complete | Coverage::Sampled => None,
@@ -95,12 +98,12 @@ impl Consumer {
     }
 
     /// Returns `None` if a zero would be a guess.
-    pub(crate) fn known_missing(&self) -> Option<usize> {
+    pub fn known_missing(&self) -> Option<usize> {
         (self.missing > 0 || self.unchecked_reason().is_none()).then_some(self.missing)
     }
 
     /// The events that wait in the consumer's databases. Returns `None` if it has no state there.
-    pub(crate) fn waiting(&self) -> Option<i64> {
+    pub fn waiting(&self) -> Option<i64> {
         let own_client = self.watch.is_some() || matches!(self.coverage, Coverage::Sampled);
         self.statuses
             .values()
@@ -113,7 +116,8 @@ impl Consumer {
         format!("brewctl {subcommand}{}", self.options)
     }
 
-    pub(crate) fn missing_command(&self) -> String {
+    /// The command that lists the missing events.
+    pub fn missing_command(&self) -> String {
         self.command(match self.watch {
             Some(_) if self.dead_letters >= Some(self.missing) => "dlq list",
             Some(_) => "inbox status",
@@ -122,22 +126,24 @@ impl Consumer {
     }
 
     /// Whether the Pipeline page must show this consumer first.
-    pub(crate) fn is_broken(&self) -> bool {
+    pub fn is_broken(&self) -> bool {
         let has_losses = self.missing > 0 || self.dead_letters > Some(0);
         self.is_stopped || has_losses || self.doubt.is_some() || !self.warnings().is_empty()
     }
 
     /// The dead letters that are already counted as waiting events.
-    pub(crate) fn duplicate_dead_letters(&self) -> usize {
+    pub(super) fn duplicate_dead_letters(&self) -> usize {
         let waiting: i64 = self.statuses.values().map(|status| status.with_dead_letter).sum();
         self.dead_letters.unwrap_or_default().min(waiting as usize)
     }
 
-    pub(crate) fn other_dead_letters(&self) -> Option<usize> {
+    /// The dead letters that are not also waiting events.
+    pub fn other_dead_letters(&self) -> Option<usize> {
         Some(self.dead_letters? - self.duplicate_dead_letters())
     }
 
-    pub(crate) fn warnings(&self) -> Vec<Warning> {
+    /// The conditions that need an operator's attention.
+    pub fn warnings(&self) -> Vec<Warning> {
         let any = |applies: fn(&ConsumerStatus) -> bool| self.statuses.values().any(applies);
         let warning = |applies: bool, kind, label| applies.then_some(Warning { kind, label });
         let is_behind = self.lag_by_topic.values().any(|lag| *lag > BEHIND_RECORDS);
@@ -155,8 +161,4 @@ impl Consumer {
         ];
         warnings.into_iter().flatten().collect()
     }
-}
-
-pub(super) fn unix_ms_ago(age: Duration) -> i64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(age).as_millis() as i64
 }

@@ -12,7 +12,7 @@ static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// Each point has the number of a ten-second step, and the highest value in that step. The value is NaN if no read in
 /// that step succeeded.
 #[derive(Clone, Default)]
-pub(crate) struct History(VecDeque<(u32, f32)>);
+pub struct History(VecDeque<(u32, f32)>);
 
 impl History {
     /// `value` is `None` if it is unknown.
@@ -26,7 +26,7 @@ impl History {
     }
 
     /// Each point's age in seconds and its value, oldest first.
-    pub(crate) fn points(&self) -> impl Iterator<Item = (u32, Option<f32>)> {
+    pub fn points(&self) -> impl Iterator<Item = (u32, Option<f32>)> {
         let now = current_step();
         self.0.iter().map(move |(step, value)| {
             ((now - step) * STEP_SECONDS, Some(*value).filter(|value| !value.is_nan()))

@@ -4,33 +4,35 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    Database, Databases,
-    internal::{Advisor, unknown_url_word},
-};
-use outbox::internal::shell_word;
-use serde::Serialize;
+use outbox::shell_word;
 
 use super::{
-    Consumers, Kind, Outbox, State,
+    Consumers, Finding, Kind, Outbox, State,
     group::{Consumer, Coverage, Doubt},
 };
-use crate::problem::Problem;
+use crate::{
+    Database, Databases,
+    advice::{Advisor, unknown_url_word},
+    timed::ReadError,
+};
 
 /// The maximum number of outboxes that one finding names.
 const MAX_NAMES: usize = 20;
 
-pub(super) struct Judge<'a> {
-    pub(super) advisor: &'a Advisor,
-    pub(super) databases: &'a Databases,
+/// Turns samples into findings.
+pub struct Judge<'a> {
+    /// Builds the options of the advised commands.
+    pub advisor: &'a Advisor,
+    /// The sampled databases.
+    pub databases: &'a Databases,
 }
 
 impl Judge<'_> {
     /// The result is empty only if everything was read and is healthy.
-    pub(super) fn samples(
+    pub fn samples(
         &self,
-        outboxes: Result<&[Outbox], &Problem>,
-        consumers: Result<&Consumers, &Problem>,
+        outboxes: Result<&[Outbox], &ReadError>,
+        consumers: Result<&Consumers, &ReadError>,
     ) -> Vec<Finding> {
         let mut findings = match outboxes {
             Ok(outboxes) => self.outboxes(outboxes),
@@ -97,7 +99,7 @@ impl Judge<'_> {
     fn consumers(&self, consumers: &Consumers) -> Vec<Finding> {
         let mut findings = Vec::new();
         if !consumers.problems.is_empty() {
-            let reasons = Vec::from_iter(consumers.problems.iter().map(Problem::to_string)).join("; ");
+            let reasons = Vec::from_iter(consumers.problems.iter().map(ReadError::to_string)).join("; ");
             let inbox_status = |inbox| format!("brewctl inbox status{}", self.advisor.for_inbox(inbox));
             let command = consumers.unread.as_ref().map_or_else(|| self.doctor(), inbox_status);
             findings.push(

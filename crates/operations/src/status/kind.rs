@@ -3,10 +3,11 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Each kind needs a case in dev/system-tests/advice, which follows its advice.
+/// The condition that a finding reports. Each kind needs a case in dev/system-tests/advice, which follows its advice.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+#[expect(missing_docs, reason = "docs/operations/runbook.md describes the kinds")]
+pub enum Kind {
     NotChecked,
 
     Unreachable,

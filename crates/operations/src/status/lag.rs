@@ -1,17 +1,11 @@
 //! Reads a consumer group's lag and members, and judges whether it has stopped.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use messaging::{
-    Error, KafkaOptions, Offsets,
-    internal::{PEEK_PROBLEM, peek},
-};
-use crate::internal::{PresumedStart, expired_unread};
+use messaging::{Error, KafkaOptions, Offsets, reader::PEEK_PROBLEM};
 
-use super::group::{Doubt, Followed};
+use super::{followed::Followed, group::Doubt, partitions::Budget};
+use crate::{consumers::group::expired_unread, watch::start::PresumedStart};
 
 /// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(45);

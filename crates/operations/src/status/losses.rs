@@ -9,16 +9,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use messaging::{Group, KafkaOptions, Offsets};
-use crate::{
-    Database,
-    dead_letters::Subscription,
-    internal::{Comparison, INCARNATION, Matching, Session, after_oldest_id, compare_inbox},
-};
+use inbox::{INCARNATION, Session};
+use messaging::{KafkaOptions, Offsets, group::Group};
 use tokio_postgres::Client;
 
 use super::group::{Consumer, Coverage};
-use crate::problem::Result;
+use crate::{
+    Database, Result,
+    dead_letters::Subscription,
+    timestamp::unix_ms_ago,
+    verify::{Comparison, Matching, compare_inbox, inbox::after_oldest_id},
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// The numbers of records to compare in each partition, before and after the previous check's offset.
@@ -75,7 +76,7 @@ impl Losses {
             self.suspect_until = committed.clone();
         }
         let previous = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
-        let oldest = group.at_time(&consumer.topics, super::group::unix_ms_ago(MAX_AGE)).await?;
+        let oldest = group.at_time(&consumer.topics, unix_ms_ago(MAX_AGE)).await?;
         let sample = Sample {
             from: previous.zip(&oldest, |previous, oldest| oldest.max(previous - RECORDS_BEFORE)),
             to: committed.zip(&previous, |end, previous| end.min(previous + RECORDS_AFTER)),
@@ -84,8 +85,7 @@ impl Losses {
         let mut missing = 0;
         let mut lacks_ids = false;
         for topic in consumer.topics.clone() {
-            let subscription =
-                Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
+            let subscription = Subscription::new(inbox, &topic, &consumer.name);
             let found = self.compare(&client, kafka, group, &subscription, &sample).await?;
             lacks_ids |= found.lacks_ids();
             missing +=

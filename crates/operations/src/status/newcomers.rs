@@ -5,29 +5,33 @@ use std::{
     time::Duration,
 };
 
-use messaging::{DeadLetter, Group, KafkaOptions, Offsets, RangeReader};
+use messaging::{KafkaOptions, Offsets, dead_letter::DeadLetter, group::Group, reader::RangeReader};
 
-use super::group::unix_ms_ago;
-use crate::problem::Result;
+use crate::{Result, timestamp::unix_ms_ago};
 
 /// The dead letters are reported for this long. Only their consumer's inbox shows whether they are resolved.
 const NEW_FOR: Duration = Duration::from_secs(3600);
 const SHOWN_CHARS: usize = 1000;
 
+/// A consumer that is known only from its dead letters.
 #[derive(Default)]
-pub(crate) struct Newcomer {
+pub struct Newcomer {
     /// The number of new dead letters.
-    pub(crate) count: i64,
+    pub count: i64,
     /// One new dead letter from each topic.
-    pub(crate) examples: Vec<Example>,
+    pub examples: Vec<Example>,
 }
 
+/// One dead letter.
 #[derive(Clone)]
-pub(crate) struct Example {
+pub struct Example {
     consumer: String,
-    pub(crate) topic: String,
-    pub(crate) key: String,
-    pub(crate) reason: String,
+    /// The event's topic.
+    pub topic: String,
+    /// The start of the record's key.
+    pub key: String,
+    /// The start of the error message.
+    pub reason: String,
 }
 
 /// The new records of one dead letter topic.

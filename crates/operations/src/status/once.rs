@@ -3,17 +3,13 @@
 use std::time::{Duration, Instant};
 
 use messaging::KafkaOptions;
-use crate::{Databases, internal::Advisor};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::{
-    Finding, INTERVAL, consumers,
-    findings::Judge,
-    lag::STUCK_AFTER,
-    outboxes::{self, Outbox},
-};
+use super::{ConsumerReader, Finding, Judge, OutboxReader, lag::STUCK_AFTER};
+use crate::{Databases, advice::Advisor};
 
+const INTERVAL: Duration = Duration::from_secs(2);
 const LIMIT: Duration = STUCK_AFTER.saturating_mul(2);
 
 /// The result of [`check_once`].
@@ -35,8 +31,8 @@ pub async fn check_once(
     on_wait: impl Fn(),
 ) -> Report {
     let started = Instant::now();
-    let mut outbox_reader = outboxes::Reader::default();
-    let mut consumer_reader = consumers::Reader::new(kafka, &[], advisor).hurried();
+    let mut outbox_reader = OutboxReader::default();
+    let mut consumer_reader = ConsumerReader::new(kafka, advisor).hurried();
     let mut first_sample = None;
 
     loop {
@@ -45,7 +41,7 @@ pub async fn check_once(
         let is_first = first_sample.is_none();
         let first_sample = *first_sample.get_or_insert_with(Instant::now);
 
-        let is_undecided = outboxes.iter().any(|outbox: &Outbox| outbox.is_undecided_since(first_sample))
+        let is_undecided = outboxes.iter().any(|outbox| outbox.is_undecided_since(first_sample))
             || consumers.problems.is_empty() && consumer_reader.is_undecided_since(first_sample);
         if is_undecided && started.elapsed() < LIMIT {
             if is_first {

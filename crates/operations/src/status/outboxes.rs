@@ -5,17 +5,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{Database, Pool};
 use outbox::{
-    bridge,
-    internal::{Level, Part, Retained, connector, drift, drift_interval, recent_overdue, retained, timers},
-    shared::observe_replicas,
+    admin::{Retained, finding::Level, retained},
+    bridge, connector,
+    drift::{Part, drift, drift_interval},
+    maintenance::recent_overdue,
+    replicas::observe_replicas,
+    timers,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{History, Kind};
-use crate::problem::{Result, panel};
+use crate::{
+    Database, Error, Pool, Result,
+    timed::{self, ReadError},
+};
 
 /// An outbox is behind if its oldest pending row has waited this long.
 const BEHIND_MS: u64 = 10_000;
@@ -32,46 +37,62 @@ const RETRIES_AND_TOPICS: &str = "
                    from (select topic from outbox order by id desc limit 1000) newest) as topics,
            has_table_privilege(to_regclass('outbox_timers'), 'select') is true as sees_timers";
 
+/// One sample of an outbox.
 #[derive(Clone)]
-pub(crate) struct Outbox {
-    pub(crate) name: String,
-    pub(crate) database: Database,
-    pub(crate) backlog: Result<Backlog>,
-    pub(crate) history: Histories,
+pub struct Outbox {
+    /// The outbox's name.
+    pub name: String,
+    /// Its database.
+    pub database: Database,
+    /// Its figures, or why they are unknown.
+    pub backlog: Result<Backlog, ReadError>,
+    /// Whether the outbox lacks a migration. The error in `backlog` then names `migrate`.
+    is_outdated: bool,
+    /// Its figures in the last hour.
+    pub history: Histories,
 }
 
+/// An outbox's figures in the last hour.
 #[derive(Clone, Default)]
-pub(crate) struct Histories {
-    pub(crate) pending: History,
-    pub(crate) oldest_seconds: History,
-    pub(crate) rows_per_second: History,
+pub struct Histories {
+    /// The number of pending rows.
+    pub pending: History,
+    /// The age of the oldest pending row.
+    pub oldest_seconds: History,
+    /// The publish rate of all replicas.
+    pub rows_per_second: History,
 }
 
+/// The figures of one outbox.
 #[derive(Clone, Serialize, ToSchema)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     /// The number of rows that are waiting to be published. Above 10,000, this is an estimate.
-    pub(crate) pending: i64,
-    pub(crate) oldest_pending_age_ms: u64,
-    pub(crate) parked: i64,
+    pub pending: i64,
+    /// The age of the oldest pending row.
+    pub oldest_pending_age_ms: u64,
+    parked: i64,
     /// The number of rows that failed to publish, and that a publisher will retry.
-    pub(crate) retrying: i64,
-    pub(crate) paused: bool,
+    retrying: i64,
+    /// Whether an operator has paused publishing.
+    pub paused: bool,
     /// Whether a timer has been due for over a minute. It is false if the console may not read the timers.
     has_overdue_timer: bool,
     /// Whether partition maintenance needs an operator. `doctor` gives the cause.
     has_overdue_partition: bool,
     /// The running publisher replicas of this outbox.
-    pub(crate) replicas: Vec<Replica>,
+    pub replicas: Vec<Replica>,
     /// False if the console's database role cannot read the list of replicas.
     #[serde(skip)]
-    pub(crate) sees_replicas: bool,
+    pub sees_replicas: bool,
     /// The topics of the newest rows.
     #[serde(skip)]
-    pub(crate) topics: Vec<String>,
+    pub(super) topics: Vec<String>,
+    /// The bridges that append to this outbox.
     #[serde(skip)]
-    pub(crate) bridges: Vec<bridge::Status>,
+    pub bridges: Vec<bridge::Status>,
+    /// The state of the slot in connector mode.
     #[serde(skip)]
-    pub(crate) stream: Option<connector::Status>,
+    pub stream: Option<connector::Status>,
     #[serde(skip)]
     drift: DriftCheck,
     #[serde(skip)]
@@ -82,30 +103,33 @@ pub(crate) struct Backlog {
     stalled: Option<(Instant, Instant)>,
 }
 
-/// The result of the last check for drift, which costs more than a sample and so runs less often.
+/// The result of the last check of the schema, which costs more than a sample and so runs less often.
 #[derive(Clone, Copy)]
 struct DriftCheck {
     has_problem: bool,
     next_at: Instant,
 }
 
+/// A running publisher replica.
 #[derive(Clone, Serialize, ToSchema)]
-pub(crate) struct Replica {
-    pub(crate) name: String,
+pub struct Replica {
+    /// The name under which the replica has announced itself.
+    pub name: String,
     /// The fraction of the recently published rows that this replica sent.
-    pub(crate) share: f64,
+    pub share: f64,
     /// The replica's publish rate. It is null until the console has seen two reports of the replica.
-    pub(crate) rows_per_second: Option<f64>,
+    pub rows_per_second: Option<f64>,
     /// Whether the replica has updated its row between the last two samples.
     #[serde(skip)]
     has_reported: bool,
     #[serde(skip)]
-    report: outbox::Replica,
+    report: outbox::replicas::Replica,
 }
 
-/// The health of an outbox. The worst state comes first.
+/// The health of an outbox. The variants are ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum State {
+#[expect(missing_docs, reason = "docs/operations/console.md describes each state")]
+pub enum State {
     Unreachable,
     BrokenBridge,
     StoppedStream,
@@ -125,7 +149,8 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) fn label(self) -> &'static str {
+    /// The words that pages and commands show.
+    pub fn label(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
             Self::BrokenBridge => "broken bridge",
@@ -166,14 +191,18 @@ impl State {
         })
     }
 
-    pub(crate) fn is_healthy(self) -> bool {
+    /// Whether the outbox needs no operator.
+    pub fn is_healthy(self) -> bool {
         self >= Self::CatchingUp
     }
 }
 
 impl Outbox {
-    pub(crate) fn state(&self) -> State {
-        let Ok(backlog) = &self.backlog else { return State::Unreachable };
+    /// The worst state that applies.
+    pub fn state(&self) -> State {
+        let Ok(backlog) = &self.backlog else {
+            return if self.is_outdated { State::Drift } else { State::Unreachable };
+        };
         let conditions = [
             (backlog.bridges.iter().any(|bridge| bridge.problem.is_some()), State::BrokenBridge),
             (backlog.stream.as_ref().is_some_and(|stream| stream.is_stopped), State::StoppedStream),
@@ -210,26 +239,29 @@ impl Outbox {
         self.state().is_healthy() && stalled.is_some_and(|(first, _)| first <= time)
     }
 
-    pub(crate) fn failed_rows(&self) -> usize {
+    /// The number of parked and retrying rows.
+    pub fn failed_rows(&self) -> usize {
         self.backlog.as_ref().map_or(0, |backlog| (backlog.parked + backlog.retrying) as usize)
     }
 }
 
 impl Backlog {
     /// The publish rate of all replicas whose rates are known.
-    pub(crate) fn rows_per_second(&self) -> Option<f64> {
+    fn rows_per_second(&self) -> Option<f64> {
         self.replicas.iter().filter_map(|replica| replica.rows_per_second).reduce(|sum, rate| sum + rate)
     }
 }
 
+/// Samples outboxes repeatedly. Rates and stalls are derived from the previous sample.
 #[derive(Default)]
-pub(super) struct Reader {
+pub struct OutboxReader {
     pool: Pool,
     previous: Vec<Outbox>,
 }
 
-impl Reader {
-    pub(super) async fn read(&mut self, databases: &[Database]) -> Vec<Outbox> {
+impl OutboxReader {
+    /// Takes one sample of each of `databases` that has an outbox.
+    pub async fn read(&mut self, databases: &[Database]) -> Vec<Outbox> {
         let mut previous: HashMap<_, _> =
             self.previous.drain(..).map(|old| (old.name.clone(), old)).collect();
         for database in databases {
@@ -238,7 +270,10 @@ impl Reader {
                 .map(|old| (old.backlog.ok(), old.history))
                 .unwrap_or_default();
             let read = read_backlog(&mut self.pool, database, before, drift_interval(databases.len()));
-            let Some(backlog) = panel("Postgres", read).await.transpose() else { continue };
+            let Some(backlog) = timed::within(timed::TIMEOUT, read).await.transpose() else { continue };
+            let is_outdated = matches!(backlog, Err(Error::Outbox(outbox::Error::Outdated)));
+            let backlog = backlog.map_err(|error| ReadError::of("Postgres", &error));
+
             let known = backlog.as_ref().ok();
             history.pending.record(known.map(|backlog| backlog.pending as f64));
             history.oldest_seconds.record(known.map(|backlog| backlog.oldest_pending_age_ms as f64 / 1000.0));
@@ -247,6 +282,7 @@ impl Reader {
                 name: database.name.clone(),
                 database: database.clone(),
                 backlog,
+                is_outdated,
                 history,
             });
         }
@@ -262,12 +298,18 @@ async fn read_backlog(
     drift_interval: Duration,
 ) -> Result<Option<Backlog>> {
     let mut client = pool.take(database).await?;
-    if outbox::is_inbox_only(&client).await? {
+    if outbox::install::is_inbox_only(&client).await? {
         pool.give_back(database, client);
         return Ok(None);
     }
+
+    let recent_drift =
+        before.as_ref().map(|before| before.drift).filter(|last| Instant::now() < last.next_at);
+    if recent_drift.is_none() {
+        outbox::install::require_current(&client).await?;
+    }
     client.batch_execute(FAIL_IF_LOCKED).await?;
-    let gauges = outbox::gauges(&mut client).await?;
+    let gauges = outbox::admin::gauges(&mut client).await?;
     let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
     let stream = connector::status(&client).await?;
     let retained = retained(&client).await?;
@@ -276,9 +318,9 @@ async fn read_backlog(
         && timers::list(&client, "", 1).await?.iter().any(|timer| timer.is_overdue);
     let has_overdue_partition =
         recent_overdue(&client).await?.iter().any(|finding| finding.level == Level::Problem);
-    let drift = match before.as_ref().map(|before| before.drift) {
-        Some(last) if Instant::now() < last.next_at => last,
-        _ => DriftCheck {
+    let drift = match recent_drift {
+        Some(last) => last,
+        None => DriftCheck {
             has_problem: drift(&client)
                 .await?
                 .iter()
@@ -288,7 +330,7 @@ async fn read_backlog(
     };
     pool.give_back(database, client);
 
-    let with_rate = |report: &outbox::Replica| {
+    let with_rate = |report: &outbox::replicas::Replica| {
         let earlier =
             before.iter().flat_map(|before| &before.replicas).find(|one| one.report.id == report.id);
         let new_rate = earlier.and_then(|one| report.rate_since(&one.report));

@@ -5,9 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use messaging::{Error, KafkaOptions, Offsets, internal::peek};
+use messaging::{Error, KafkaOptions, Offsets, reader::peek};
 
-/// Meanwhile, the other partitions get their turn.
+/// A partition that did not answer is not read again for this long, so that the others are read too.
 const PEEK_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// What one sample of all consumers may spend on reading records.
@@ -22,16 +22,16 @@ pub(super) struct Budget {
 #[derive(Default)]
 pub(super) struct Partitions(BTreeMap<(String, i32), Waiting>);
 
-struct Waiting {
-    committed: i64,
+pub(super) struct Waiting {
+    pub(super) committed: i64,
     /// When a sample first saw an offset beyond `empty_until`.
-    since: Option<Instant>,
+    pub(super) since: Option<Instant>,
     /// The offsets up to here are only transaction markers and aborted records.
-    empty_until: i64,
-    has_record: bool,
+    pub(super) empty_until: i64,
+    pub(super) has_record: bool,
     unanswered_at: Option<Instant>,
     /// Whether the wait has been reported.
-    is_overdue: bool,
+    pub(super) is_overdue: bool,
 }
 
 impl Partitions {
@@ -40,7 +40,7 @@ impl Partitions {
     }
 
     /// Starts a new wait if the offset has changed.
-    fn at(&mut self, topic: &str, partition: i32, committed: i64) -> &mut Waiting {
+    pub(super) fn at(&mut self, topic: &str, partition: i32, committed: i64) -> &mut Waiting {
         let known = self.0.entry((topic.to_owned(), partition)).or_insert_with(|| Waiting::new(committed));
         if known.committed != committed {
             *known = Waiting::new(committed);
@@ -62,7 +62,7 @@ impl Waiting {
     }
 
     /// Finds out whether a real record lies before `end`.
-    async fn peek(
+    pub(super) async fn peek(
         &mut self,
         kafka: &KafkaOptions,
         topic: &str,
@@ -70,8 +70,8 @@ impl Waiting {
         end: i64,
         budget: &mut Budget,
     ) -> Result<(), Error> {
-        let has_had_turn = self.unanswered_at.is_some_and(|at| at.elapsed() < PEEK_AGAIN_AFTER);
-        if self.has_record || has_had_turn || budget.is_spent {
+        let was_just_tried = self.unanswered_at.is_some_and(|at| at.elapsed() < PEEK_AGAIN_AFTER);
+        if self.has_record || was_just_tried || budget.is_spent {
             return Ok(());
         }
 
@@ -87,4 +87,3 @@ impl Waiting {
         Ok(())
     }
 }
-

@@ -1,11 +1,10 @@
 //! Reports a stalled pipeline, stuck orders, failing provider calls and restored databases.
 
-use crate::{Database, Databases, Pool, internal::Advisor};
-use outbox::internal::shell_word;
+use outbox::shell_word;
 use tokio_postgres::{Row, types::Type};
 
 use super::{Finding, Kind};
-use crate::problem::{Result, panel};
+use crate::{Database, Databases, Pool, Result, advice::Advisor, timed};
 
 /// The alerts `OrderTimeoutsAreSuspended`, `OrdersAreStuck` and `CallsAreNotAnswered` fire later than these.
 const STALL_S: i32 = 60;
@@ -49,8 +48,9 @@ pub(super) async fn read(pool: &mut Pool, databases: &Databases, advisor: &Advis
             vec![Finding::new(Kind::NotChecked, "shop not fully checked", command).because(problem)]
         };
         let read = Service { pool, database, advisor }.findings();
-        findings
-            .extend(panel(&format!("the tables of {}", database.name), read).await.unwrap_or_else(unchecked));
+        findings.extend(
+            timed::read(&format!("the tables of {}", database.name), read).await.unwrap_or_else(unchecked),
+        );
     }
     findings
 }

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use inbox::internal::{Session, describe_gap};
-use messaging::{Group, Offsets};
+use inbox::{Session, gaps::describe_gap};
+use messaging::{Offsets, group::Group};
 use tokio_postgres::{Client, Row, types::Type};
 
-use crate::{Result, consumers::can_read};
+use crate::{
+    Result,
+    consumers::access::{can_read, has_inbox},
+};
 
-/// Reads the gap through JSON, because its columns are missing before the migration `inbox_0009`.
 const STORED: &str = "
-    select topic, partition, to_jsonb(o) ->> 'gap' as gap,
-           greatest(next_offset, (to_jsonb(o) ->> 'gap_end')::bigint) as accounted_until
-      from inbox_offsets o where (consumer, consumer_group) = ($1, $2) order by topic, partition";
+    select topic, partition, gap, greatest(next_offset, gap_end) as accounted_until
+      from inbox_offsets where (consumer, consumer_group) = ($1, $2) order by topic, partition";
 
 /// Describes each gap that no operator has accepted, in `topics` and in the topics with stored offsets.
 pub async fn find_gaps(
@@ -34,7 +35,8 @@ pub async fn find_gaps(
     let committed = group.committed(&topics).await?.offsets;
     let stored = stored_offsets(session, group_name).await?;
 
-    // A committed offset of 0 stands for a missing one. A stored offset replaces the committed one, which can be late.
+    // `committed` returns 0 for a partition without an offset.
+    // A stored offset replaces the committed one, which can be late.
     let mut offsets: Vec<_> = committed.iter().filter(|(_, _, offset)| *offset > 0).collect();
     let mut gaps = Vec::new();
     for row in &stored {
@@ -55,7 +57,7 @@ pub async fn find_gaps(
 }
 
 async fn stored_offsets(session: Session<'_>, group: &str) -> Result<Vec<Row>> {
-    if !can_read(session.client, "inbox_offsets").await? {
+    if !has_inbox(session.client).await? || !can_read(session.client, "inbox_offsets").await? {
         return Ok(Vec::new());
     }
     Ok(session.query(STORED, &[(&group, Type::TEXT)]).await?)

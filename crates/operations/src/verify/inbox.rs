@@ -4,20 +4,31 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    time::{SystemTime, UNIX_EPOCH},
+    time::SystemTime,
 };
 
-use events::{Envelope, Place, header};
+use events::{Place, header};
 use futures::future::BoxFuture;
-use inbox::internal::{
+use inbox::{
     Session,
     watches::{MissingEvent, Registration},
 };
-use messaging::{DeadLetter, Group, KafkaOptions, Offsets, RangeReader, Received};
+use messaging::{
+    KafkaOptions, Offsets, Received, dead_letter::DeadLetter, group::Group, reader::RangeReader,
+};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
-use crate::{Result, consumers::is_receiver, dead_letters::Subscription, ranges, watch::SKIPPED_REASON};
+use crate::{
+    Result,
+    consumers::access::is_receiver,
+    dead_letters::{
+        Subscription,
+        letter::{ID_HEADERS, SKIPPED_REASON},
+    },
+    ranges,
+    timestamp::unix_ms,
+};
 
 const MAX_KEY_BYTES: usize = 255;
 /// This many of each partition's newest dead letters are read first. They usually explain every recent record.
@@ -64,9 +75,7 @@ impl Matching {
     }
 
     fn ids<'a>(&'a self, record: &'a Received) -> impl Iterator<Item = Uuid> + 'a {
-        self.id_headers
-            .iter()
-            .filter_map(|id_header| inbox::internal::id_in(id_header, |name| record.header(name)))
+        self.id_headers.iter().filter_map(|id_header| inbox::id_in(id_header, |name| record.header(name)))
     }
 
     fn ignores(&self, record: &Received) -> bool {
@@ -112,10 +121,10 @@ impl Comparison {
         self.without_id > 0 && self.applied == 0 && self.waiting == 0 && self.missing.is_empty()
     }
 
-    /// Forgets the missing events from before the consumer began to read their partition, as one that begins at the end
-    /// leaves them. `first_applied` has the earliest applied offsets that were ever seen, and `first_id` is the
-    /// result of [`after_oldest_id`].
-    pub fn forget_before_start(&mut self, first_applied: &BTreeMap<i32, i64>, first_id: &Offsets) {
+    /// Removes the missing events that precede the consumer's start in their partition, because a consumer may start at
+    /// the end. `first_applied` has the earliest applied offsets that were ever seen, and `first_id` is the result of
+    /// [`after_oldest_id`].
+    pub(crate) fn forget_before_start(&mut self, first_applied: &BTreeMap<i32, i64>, first_id: &Offsets) {
         self.missing.retain(|Place { topic, partition, offset }, _| {
             *offset >= first_id.get(topic, *partition)
                 || first_applied.get(partition).is_none_or(|first| first <= offset)
@@ -243,10 +252,13 @@ pub(crate) async fn oldest_id_time(session: Session<'_>) -> Result<Option<System
 }
 
 /// The first offsets whose records are newer than the inbox's oldest id. Their ids cannot have been pruned.
-pub async fn after_oldest_id(session: Session<'_>, group: &Group, topics: &[String]) -> Result<Offsets> {
+pub(crate) async fn after_oldest_id(
+    session: Session<'_>,
+    group: &Group,
+    topics: &[String],
+) -> Result<Offsets> {
     let Some(oldest) = oldest_id_time(session).await? else { return Ok(group.ends(topics).await?) };
-    let unix_ms = oldest.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-    Ok(group.at_time(topics, unix_ms).await?)
+    Ok(group.at_time(topics, unix_ms(oldest)).await?)
 }
 
 /// Event ids to look up, each with the number of its record in a batch.

@@ -1,11 +1,15 @@
 //! Checks that the data in Postgres and Kafka is consistent.
 //!
-//! [`outbox`] compares one outbox of any application with Kafka, and works while its publishers are running. The other
-//! items check the whole coffee shop, and are re-exported from [`crate::shop::verify`].
+//! [`outbox`] compares an outbox with Kafka, and [`compare_inbox`] compares an inbox. Both work while the publishers
+//! and consumers are running. [`crate::shop::verify`] checks the whole coffee shop.
 
-pub(crate) mod gaps;
+mod gaps;
 pub(crate) mod inbox;
 pub mod outbox;
-pub(crate) mod unapplied;
+mod unapplied;
 
-pub use crate::{compat::*, shop::verify::*};
+pub use self::{
+    gaps::find_gaps,
+    inbox::{Comparison, Matching, Missing, compare_inbox},
+    unapplied::{describe_events, take_unjudged},
+};

@@ -3,20 +3,23 @@
 use std::collections::BTreeMap;
 
 use events::Place;
-use inbox::internal::{
+use inbox::{
     Session,
     watches::{self, MissingEvent, Watch},
 };
-use messaging::{Group, Offsets};
+use messaging::{Offsets, group::Group};
 
-use super::inbox::{Comparison, Missing, after_oldest_id};
+use super::{
+    Comparison,
+    inbox::{Missing, after_oldest_id},
+};
 use crate::{Result, watch::cursors};
 
 /// Removes the events that may have been applied before the consumer adopted the inbox, or whose ids may have been
 /// pruned. Returns the removed events, unless a watch has passed them.
 ///
-/// Such events are older than the inbox's oldest id, or come before their partition's first applied record. Among the
-/// records that a watch has judged, only those that the console has reported are missing.
+/// Such events are older than the inbox's oldest id, or come before their partition's first applied record. A record
+/// that a watch has checked counts as missing only if the console has reported it.
 pub async fn take_unjudged(
     session: Session<'_>,
     group: &Group,

@@ -10,7 +10,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use inbox::internal::{Session, escape_text, watches};
+use inbox::{Session, escape_text, watches};
 use messaging::KafkaOptions;
 use tokio::{
     sync::Semaphore,

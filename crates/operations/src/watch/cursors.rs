@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use inbox::internal::Session;
+use inbox::Session;
 use messaging::{
-    Offsets,
-    internal::{GroupOffset, PartitionLog, TopicPartition},
+    Offsets, TopicPartition,
+    group::{GroupOffset, PartitionLog},
 };
 use tokio_postgres::types::Type;
 use uuid::Uuid;

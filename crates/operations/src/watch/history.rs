@@ -5,16 +5,15 @@ use std::{
     time::Instant,
 };
 
-use inbox::internal::watches::Registration;
+use inbox::watches::Registration;
 use messaging::{
-    Group, KafkaOptions,
-    internal::{PartitionLog, TopicPartition},
+    KafkaOptions, TopicPartition,
+    group::{Group, PartitionLog},
 };
 
 use super::{
-    Logs,
     cursors::{Cursor, committed},
-    survey,
+    survey::{Logs, survey},
 };
 use crate::Result;
 

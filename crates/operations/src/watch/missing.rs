@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use inbox::internal::{
+use database::Decider;
+use inbox::{
     Session, escape_text,
     watches::{self, MissingEvent, Registration},
 };
 use messaging::KafkaOptions;
-use outbox::Decider;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use crate::{
     Database, Error, Result,
-    actions::{Kind, Outcome, Target, outcome},
-    consumers::decide::store_ids,
+    actions::{Kind, Outcome, Target, target::outcome},
+    consumers::{access::open_inbox, decide::store_ids},
     dead_letters::{Subscription, index},
 };
 
@@ -23,11 +23,7 @@ const RECORD_SKIP: &str = "
     values ($1, 'skip', $2, $3, $4, $5)";
 
 fn subscriptions(database: &Database, registration: &Registration) -> Vec<Subscription> {
-    let subscription = |topic: &String| Subscription {
-        database: database.clone(),
-        topic: topic.clone(),
-        consumer: registration.consumer.clone(),
-    };
+    let subscription = |topic: &String| Subscription::new(database, topic, &registration.consumer);
     registration.topics.iter().map(subscription).collect()
 }
 
@@ -89,7 +85,7 @@ pub async fn discard_missing(
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
-    let mut client = database.open().await?;
+    let mut client = open_inbox(database).await?;
     let tx = database::session::begin(&mut client).await?;
     let session = Session::new(tx.client(), consumer);
     let mut events = watches::missing_events(session).await?;

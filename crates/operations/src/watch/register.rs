@@ -2,27 +2,29 @@
 
 use std::time::Duration;
 
+use database::Decider;
 use events::Place;
-use inbox::internal::{
+use inbox::{
     Session,
     watches::{self, Registration},
 };
-use messaging::{Group, KafkaOptions, Offsets, admin};
-use outbox::Decider;
+use messaging::{KafkaOptions, Offsets, admin, group::Group};
 use tokio_postgres::{Client, types::Type};
 
 use super::{
-    Logs,
     cursors::{self, Change, Cursor, committed},
-    survey,
+    survey::{Logs, survey},
 };
 use crate::{
     Database, Error, Result,
-    consumers::{can_read, control::audit, is_receiver},
+    consumers::{
+        access::{can_read, is_receiver},
+        control::audit,
+    },
     dead_letters::Subscription,
     error::Context,
-    topics::{PARTITIONS, TopicNames, create_or_explain},
-    verify::inbox::{Matching, compare_inbox, oldest_id_time},
+    topics::{self, PARTITIONS, TopicNames},
+    verify::{Matching, compare_inbox, inbox::oldest_id_time},
 };
 
 /// The number of records before each committed offset that are compared at a registration.
@@ -34,12 +36,10 @@ const EARLIER_LOSS: &str =
 
 const REGISTER: &str = "
     with removed as (delete from inbox_cursors where consumer = $1 and topic <> all ($3))
-    insert into inbox_watches (consumer, consumer_group, topics, id_header, ignored_types, delay_ms)
-    values ($1, $2, $3, $4, $5, $6)
+    insert into inbox_watches (consumer, consumer_group, topics, id_header, ignored_types, delay_ms, ignored_topics)
+    values ($1, $2, $3, $4, $5, $6, $7)
         on conflict (consumer) do update
-       set (consumer_group, topics, id_header, ignored_types, delay_ms) = ($2, $3, $4, $5, $6)";
-
-const IGNORE_TOPICS: &str = "update inbox_watches set ignored_topics = $2 where consumer = $1";
+       set (consumer_group, topics, id_header, ignored_types, delay_ms, ignored_topics) = ($2, $3, $4, $5, $6, $7)";
 
 /// How a new watch treats an inbox that has no id of the consumer, although its group has passed events.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -162,8 +162,7 @@ async fn compare_sample(
 
     let mut sample = Sample::default();
     for topic in topics {
-        let subscription =
-            Subscription { database: database.clone(), topic: topic.clone(), consumer: consumer.clone() };
+        let subscription = Subscription::new(database, topic, consumer);
         let found =
             compare_inbox(client, kafka, &subscription, &Matching::of(registration), &from, &to).await?;
         if found.lacks_ids() {
@@ -191,7 +190,7 @@ async fn create_dead_letter_topics(kafka: &KafkaOptions, registration: &Registra
         let names = TopicNames { events: &[], consumers: &pairs, outboxes: &[] };
         let step =
             format!("cannot create a dead letter topic; run `brewctl topics --consumer {consumer}` first");
-        create_or_explain(kafka, &names, PARTITIONS, None).await.context(step)?;
+        topics::create(kafka, &names, PARTITIONS, None).await.context(step)?;
     }
     Ok(())
 }
@@ -215,15 +214,9 @@ async fn store(
         (id_header as _, Type::TEXT),
         (ignored_types as _, Type::TEXT_ARRAY),
         (&delay_ms as _, Type::INT8),
+        (ignored_topics as _, Type::TEXT_ARRAY),
     ];
     session.query(REGISTER, &values).await?;
-    // Any other watch also works before the migration `inbox_0012`.
-    if watches::find(session)
-        .await?
-        .is_some_and(|stored| stored.registration.ignored_topics != *ignored_topics)
-    {
-        session.query(IGNORE_TOPICS, &[(ignored_topics, Type::TEXT_ARRAY)]).await?;
-    }
 
     // A known topic's new partition is left to the checker, which starts at its beginning.
     let known = cursors::read(session).await?;

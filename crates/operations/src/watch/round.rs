@@ -3,28 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use events::Place;
-use inbox::internal::{
-    Session, reason_ending,
+use inbox::{
+    Session,
+    reasons::reason_ending,
     watches::{MissingEvent, Watch},
 };
 use messaging::{
-    DeadLetters, KafkaOptions, Offsets, RangeReader,
-    internal::{PartitionLog, TopicPartition, peek},
+    KafkaOptions, Offsets, TopicPartition,
+    dead_letter::DeadLetters,
+    group::PartitionLog,
+    reader::{RangeReader, peek},
 };
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::{
-    Logs, SKIPPED_REASON,
     cursors::{Change, Cursor, committed},
     history::{History, Note},
+    survey::Logs,
 };
 use crate::{
     Database, Error, Result,
-    dead_letters::Subscription,
+    dead_letters::{Subscription, letter::SKIPPED_REASON},
     error::Context,
     ranges,
-    verify::inbox::{Matching, Missing, after_oldest_id, compare_inbox},
+    verify::{
+        Matching, compare_inbox,
+        inbox::{Missing, after_oldest_id},
+    },
 };
 
 /// A thousand missing events suggest a restore or a broken consumer, which a rewind repairs better than dead letters.
@@ -90,11 +96,7 @@ impl Round<'_> {
             return Ok(true);
         }
 
-        let subscription = Subscription {
-            database: self.database.clone(),
-            topic: topic.clone(),
-            consumer: self.session.consumer.to_owned(),
-        };
+        let subscription = Subscription::new(self.database, topic, self.session.consumer);
         let matching = Matching::of(&self.watch.registration);
         let from = offsets_of(&spans, |span| Some(span.from.max(span.log.start)));
         let to = offsets_of(&spans, |span| Some(span.to));
@@ -229,13 +231,13 @@ impl Round<'_> {
         let mut reader = RangeReader::new(self.kafka, topic, &range.start, &range.end);
         let mut writer = DeadLetters::new(self.kafka, self.session.consumer);
 
-        while let Some(records) = reader.next_verbatim().await? {
+        while let Some(records) = reader.next_batch().await? {
             let letters = records.iter().filter_map(|record| {
                 let event = events.get(&record.place())?;
                 Some((record, format!("{SKIPPED_REASON}{}", reason_ending(Some(event.id)))))
             });
             let name = events::topic::dead_letter(topic, self.session.consumer);
-            let written = writer.write_verbatim(&mut letters.collect()).await;
+            let written = writer.write(&mut letters.collect()).await;
             written.context(format!("check that {name} exists, and that the console may write to it"))?;
         }
         Ok(())

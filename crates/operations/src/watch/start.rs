@@ -1,16 +1,16 @@
 //! Presumes where a group begins in a partition without a committed offset. Many clients begin at the end.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
-use inbox::internal::Session;
-use messaging::{Group, Offsets};
+use inbox::Session;
+use messaging::{Offsets, group::Group};
 
 use super::cursors::{self, committed};
-use crate::{Result, verify::inbox::oldest_id_time};
+use crate::{Result, timestamp::unix_ms, verify::inbox::oldest_id_time};
 
 /// The records before this position need not be waiting for the consumer.
 #[derive(Clone, Default)]
-pub enum PresumedStart {
+pub(crate) enum PresumedStart {
     /// Brew's own consumers read every record.
     #[default]
     Beginning,
@@ -22,7 +22,7 @@ pub enum PresumedStart {
 
 impl PresumedStart {
     /// For a consumer that has its own Kafka client.
-    pub async fn read(session: Session<'_>, is_watched: bool) -> Result<Self> {
+    pub(crate) async fn read(session: Session<'_>, is_watched: bool) -> Result<Self> {
         if is_watched {
             return Ok(Self::Offsets(cursors::offsets_by(session, |cursor| cursor.judged_from).await?));
         }
@@ -30,7 +30,7 @@ impl PresumedStart {
     }
 
     /// Returns the group's committed `offsets`, with this start for each partition that has none.
-    pub async fn fill(
+    pub(crate) async fn fill(
         &self,
         group: &Group,
         topics: &[String],
@@ -39,8 +39,7 @@ impl PresumedStart {
         let starts = match self {
             Self::Offsets(starts) => starts.clone(),
             Self::Time(time) if offsets.iter().any(|(_, _, offset)| offset == 0) => {
-                let unix_ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-                group.at_time(topics, unix_ms).await?.zip(&group.ends(topics).await?, i64::min)
+                group.at_time(topics, unix_ms(*time)).await?.zip(&group.ends(topics).await?, i64::min)
             }
             Self::Beginning | Self::Time(_) => return Ok(offsets.clone()),
         };

@@ -8,9 +8,11 @@ mod audit;
 mod evidence;
 mod invariants;
 mod sources;
+mod summary;
 mod wait;
 
 pub use acknowledged::{Acknowledged, check_acknowledged};
 pub use audit::{Totals, audit};
 pub use invariants::{Finding, Verdict};
+pub use summary::{exit_code, summary};
 pub use wait::{WaitLimits, audit_until_settled};

@@ -25,8 +25,7 @@ const OUTBOX: &str = "
       from outbox";
 
 /// Selects the events whose outbox rows were lost in a database restore, and whose effects were then rebuilt from
-/// Kafka. The checks treat these events as published outbox rows. The query runs only if `recovered_events` exists,
-/// because the schema of Brew's first release lacks that table.
+/// Kafka. The checks treat these events as published outbox rows.
 const RECOVERED: &str = "
     select source, outbox_id as id, aggregate_id, topic, event_id, event_type, true as published from recovered_events";
 
@@ -53,9 +52,9 @@ pub(super) struct Sources {
 impl Sources {
     pub(super) async fn open(servers: &Servers) -> Result<Self> {
         Ok(Self {
-            orders: servers.open(shop::ORDERS).await?,
-            inventory: servers.open(shop::INVENTORY).await?,
-            payments: servers.open(shop::PAYMENTS).await?,
+            orders: servers.open_current(shop::ORDERS).await?,
+            inventory: servers.open_current(shop::INVENTORY).await?,
+            payments: servers.open_current(shop::PAYMENTS).await?,
             gateway: servers.open(shop::GATEWAY).await?,
             kafka: servers.kafka.clone(),
         })
@@ -103,10 +102,7 @@ impl Sources {
         };
         for client in self.services() {
             stream(client, OUTBOX, facts, fact).await?;
-            let has_recovered_events = "select to_regclass('recovered_events') is not null";
-            if client.query_one(has_recovered_events, &[]).await?.try_get(0)? {
-                stream(client, RECOVERED, facts, fact).await?;
-            }
+            stream(client, RECOVERED, facts, fact).await?;
         }
         Ok(())
     }
@@ -120,8 +116,10 @@ impl Sources {
             let _closed = fact_of(&record).map(|fact| facts.blocking_send(fact).is_err());
         };
         let topics = topic::ALL.into_iter().chain(dead_letters);
-        try_join_all(topics.map(|name| messaging::fold(&self.kafka, name, TIMEOUT, facts.clone(), send)))
-            .await?;
+        try_join_all(
+            topics.map(|name| messaging::reader::fold(&self.kafka, name, TIMEOUT, facts.clone(), send)),
+        )
+        .await?;
         Ok(())
     }
 

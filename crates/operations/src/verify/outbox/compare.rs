@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     InvertedRow, MissingRow, Report,
+    report::MAX_EXAMPLES,
     retention::Partition,
     sources::{Event, Fact, Record, Row},
 };

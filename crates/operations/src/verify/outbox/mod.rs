@@ -7,16 +7,14 @@
 //! builds the report.
 
 mod compare;
+mod report;
 mod retention;
 mod sources;
 mod stale;
 
-use std::time::SystemTime;
-
 use futures::future::BoxFuture;
 use messaging::KafkaOptions;
-use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
-use serde::Serialize;
+use outbox::connector::{NO_STORED_ROWS, is_spill};
 use tokio_postgres::Client;
 
 use crate::{
@@ -25,6 +23,9 @@ use crate::{
 };
 use sources::{Estimate, Fact};
 use stale::KeyUse;
+
+pub use report::{InvertedRow, MissingRow, Report};
+pub use sources::Window;
 
 /// Compares the rows in `window` with Kafka.
 ///
@@ -35,6 +36,7 @@ pub fn verify<'a>(
     window: &'a Window,
 ) -> BoxFuture<'a, Result<Report>> {
     Box::pin(async move {
+        outbox::install::require_current(client).await?;
         if is_spill(client).await? {
             return Err(crate::Error::Invalid(NO_STORED_ROWS.to_owned()));
         }

@@ -7,9 +7,9 @@ use serde::Serialize;
 /// A report lists at most this many missing rows, and at most this many out-of-order rows.
 pub(super) const MAX_EXAMPLES: usize = 10_000;
 
-/// The result of [`verify`]. Each marked row is counted in exactly one of `verified`, `missing` and `not_checked`.
+/// The result of [`verify`](super::verify). Each marked row is counted in exactly one of `verified`, `missing`
+/// and `not_checked`.
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     /// Rows whose record is in Kafka.
     pub verified: u64,
@@ -41,7 +41,6 @@ pub struct Report {
 
 /// A marked row whose event is not in Kafka.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct MissingRow {
     /// The row's id.
     pub outbox_id: i64,
@@ -57,7 +56,6 @@ pub struct MissingRow {
 
 /// An out-of-order row: another row of the same aggregate has a higher outbox id, but reached Kafka first.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct InvertedRow {
     /// The row's id.
     pub outbox_id: i64,

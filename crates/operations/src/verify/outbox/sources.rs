@@ -9,8 +9,10 @@ use std::{
 use events::header;
 use futures::TryStreamExt;
 use messaging::{
-    Group, KafkaOptions, Offsets, RangeReader, Received, admin,
-    internal::{TopicSettings, topic_settings},
+    KafkaOptions, Offsets, Received,
+    admin::{self, TopicSettings, topic_settings},
+    group::Group,
+    reader::RangeReader,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -18,7 +20,7 @@ use tokio::sync::mpsc::Sender;
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
-use super::{Window, retention::Partition, stale::KeyUse};
+use super::{retention::Partition, stale::KeyUse};
 use crate::{
     Result,
     error::Context,
@@ -43,7 +45,6 @@ const INSTALLED_AT: &str = "select to_timestamp(min(applied_at) + 0.5) from outb
 
 /// Selects the outbox rows to check. A row must satisfy every condition that is set.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Window {
     /// Selects only rows for this topic.
     pub topic: Option<String>,
@@ -148,7 +149,7 @@ async fn read_rows(
     facts: &Sender<Fact>,
 ) -> Result<BTreeMap<String, SystemTime>> {
     let tx = database::session::begin(client).await?;
-    outbox::internal::require_all_rows(tx.client()).await?;
+    outbox::maintenance::require_all_rows(tx.client()).await?;
 
     let has_history = "select where has_table_privilege(to_regclass('outbox_migrations'), 'select')";
     let installed_at: Option<SystemTime> = match tx.query_opt(has_history, &[]).await? {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Report, compare::MAX_EXAMPLES};
+use super::{Report, report::MAX_EXAMPLES};
 use crate::{Result, spool::Spool};
 
 /// A row or a record of a compacted topic.
