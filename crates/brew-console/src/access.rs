@@ -14,7 +14,7 @@ const COOKIE: &str = "brew_console";
 /// A longer token is split over several cookies, because browsers discard a cookie of more than 4,096 bytes.
 const COOKIE_BYTES: usize = 4000;
 
-/// The rules that decide who may use the console, and what they may do.
+/// The console's rules for authentication and authorisation.
 pub struct Access {
     /// Verifies JWTs, and holds the TLS certificate.
     pub guard: Guard,
@@ -22,7 +22,7 @@ pub struct Access {
     pub shared_token: Option<SecretString>,
     /// Enables the crash lab page, and lets the console run without authentication.
     pub development: bool,
-    /// Makes the console refuse every request that would change data.
+    /// If set, the console refuses every request that would change data.
     pub read_only: bool,
     /// The allowed values of the `Host` header, in addition to the loopback names.
     pub allowed_hosts: Vec<String>,

@@ -1,18 +1,19 @@
 //! Lists failures and acts on events, for both the pages and the API.
 
+use database::Decider;
 use operations::{
     Pool,
     actions::{self, Action, Kind, Outcome, Target},
-    failures,
-    internal::waiting_failures,
+    failures::{self, FailureList, MAX_FAILURES, waiting_failures},
+    status::Consumers,
+    timed::{self, ReadError},
 };
-use outbox::Decider;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
     access::Visitor,
-    monitor::{Consumers, FailureList, MAX_FAILURES, Samples},
+    monitor::Samples,
     problem::{Problem, Result, panel},
     state::Console,
 };
@@ -60,7 +61,7 @@ pub(crate) struct Failures {
 pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str) -> Result<Failures> {
     let Samples { outboxes, consumers, problems } = console.monitor.samples().await;
     let mut found =
-        Failures { problems: problems.iter().map(Problem::to_string).collect(), ..Failures::default() };
+        Failures { problems: problems.iter().map(ReadError::to_string).collect(), ..Failures::default() };
     let is_wanted = |source: &str| only.is_empty() || source == only;
 
     let wanted = outboxes.iter().filter(|outbox| is_wanted(&outbox.name));
@@ -69,9 +70,9 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
         .filter(|outbox| outbox.name == only || outbox.backlog.is_err() || outbox.failed_rows() > 0)
         .collect();
     for outbox in failing.iter().take(MAX_OUTBOXES) {
-        let database = console.monitor.databases().select(Some(&outbox.name), "source")?;
+        let database = console.options.databases().select(Some(&outbox.name), "source")?;
         let read = match &outbox.backlog {
-            Ok(_) => panel("Postgres", failures::of_outbox(pool, &database, MAX_FAILURES)).await,
+            Ok(_) => timed::read("Postgres", failures::of_outbox(pool, &database, MAX_FAILURES)).await,
             Err(problem) => Err(problem.clone()),
         };
         match read {
@@ -95,7 +96,7 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
     found
         .dead_letters
         .extend(topics.clone().filter(|list| list.total > 0).map(|list| FailureList::clone(list)));
-    found.problems.extend(consumers.problems.iter().map(Problem::to_string));
+    found.problems.extend(consumers.problems.iter().map(ReadError::to_string));
     let is_inbox = consumers.all.iter().any(|consumer| consumer.statuses.contains_key(only));
     if wanted.count() + topics.count() == 0 && !is_inbox && !only.is_empty() && found.problems.is_empty() {
         return Err(Problem::invalid(
@@ -112,7 +113,7 @@ async fn add_waiting_events(
     consumers: &Consumers,
     only: &str,
 ) {
-    let databases = console.monitor.databases();
+    let databases = console.options.databases();
     let mut receivers = 0;
     for consumer in &consumers.all {
         for (source, status) in &consumer.statuses {
@@ -149,7 +150,7 @@ pub(crate) async fn perform(
     request: &ActionRequest,
 ) -> Result<Vec<Outcome>> {
     let ActionRequest { action, targets, topic, reason, dry_run } = request;
-    let databases = &console.monitor.databases();
+    let databases = &console.options.databases();
     let kafka = &console.options.kafka;
     let decider = decider(visitor, if *dry_run { "dry run" } else { reason })?;
     let exclusive = console.action.lock().await;

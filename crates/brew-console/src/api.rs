@@ -1,7 +1,13 @@
 //! The JSON API under `/api/v1`. Its OpenAPI document is generated from the handlers and their doc comments.
 
 use axum::{Extension, Json, extract::Query, http::StatusCode, response::IntoResponse};
-use operations::{Database, Pool, actions::Outcome, list};
+use operations::{
+    Database, Pool,
+    actions::Outcome,
+    list,
+    status::{self, Backlog, State},
+    timed::ReadError,
+};
 use serde::Serialize;
 use utoipa::{
     OpenApi, ToSchema,
@@ -13,7 +19,6 @@ use utoipa::{
 use crate::{
     access::Visitor,
     actions::{self, ActionRequest, Failures},
-    monitor::{self, Backlog, State},
     pages::failures::Only,
     problem::{self, Problem},
     shop::api::*,
@@ -52,13 +57,13 @@ pub(crate) struct Outbox {
     (status = 200, description = "The latest sample of each outbox", body = Vec<Outbox>),
     (status = "default", description = "An error", body = Problem)))]
 pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
-    let describe = |outbox: &monitor::Outbox| Outbox {
+    let describe = |outbox: &status::Outbox| Outbox {
         name: outbox.name.clone(),
         state: outbox.state().label(),
         status: outbox.backlog.clone().ok(),
-        error: outbox.backlog.as_ref().err().map(Problem::to_string),
+        error: outbox.backlog.as_ref().err().map(ReadError::to_string),
     };
-    let unread = |database: &Database, problem: &Problem| Outbox {
+    let unread = |database: &Database, problem: &ReadError| Outbox {
         name: database.name.clone(),
         state: State::Unreachable.label(),
         status: None,
@@ -66,7 +71,7 @@ pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
     };
     Json(match console.monitor.outboxes.get().await {
         Ok(outboxes) => outboxes.iter().map(describe).collect(),
-        Err(problem) => console.monitor.databases().all().iter().map(|one| unread(one, &problem)).collect(),
+        Err(problem) => console.options.databases().all().iter().map(|one| unread(one, &problem)).collect(),
     })
 }
 
@@ -81,7 +86,7 @@ pub(crate) async fn list_events(
     console: App,
     Query(query): Query<list::Query>,
 ) -> problem::Result<Json<list::Page>> {
-    let page = list::list(&mut Pool::default(), &console.monitor.databases(), &query).await?;
+    let page = list::list(&mut Pool::default(), &console.options.databases(), &query).await?;
     if page.events.is_empty() {
         require_complete(&page.problems)?;
     }

@@ -74,7 +74,8 @@ pub(crate) struct CrashLab {
 
 impl CrashLab {
     pub(crate) fn new(options: &Options) -> Result<Self> {
-        let database = options.databases.all().first().filter(|_| options.access.development);
+        let databases = options.databases();
+        let database = databases.all().first().filter(|_| options.access.development);
         let server_url =
             database.ok_or_else(|| Problem::not_found("the crash lab needs --development"))?.url.clone();
         Ok(Self {
@@ -93,7 +94,8 @@ impl CrashLab {
             .await?;
         let receipts =
             client.query_one("select array(select order_number from receipts order by 1)", &[]).await?;
-        let (records, mut seen) = (messaging::read_all(&self.kafka, &topic, TIMEOUT).await?, BTreeSet::new());
+        let (records, mut seen) =
+            (messaging::reader::read_all(&self.kafka, &topic, TIMEOUT).await?, BTreeSet::new());
         let record_ids = records.iter().filter_map(|record| record.outbox_id());
         Ok(Progress {
             steps_done,

@@ -2,7 +2,6 @@
 
 /// Why the console cannot run.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The access options are incomplete or invalid.
     #[error("{0}")]

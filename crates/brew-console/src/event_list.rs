@@ -1,46 +1,49 @@
 //! Lists recent events together with each known consumer's result.
 
 use operations::{
-    Pool,
+    Databases, Pool,
+    consumers::{ConsumerResult, EventState, consumer_results, failed_event_ids},
     dead_letters::Subscription,
-    internal::{ConsumerResult, EventState, consumer_results, failed_event_ids},
     list::{self, Page, Query, Row},
+    status::Consumers,
+    timed,
 };
 use uuid::Uuid;
 
-use crate::{
-    monitor::{Consumers, Monitor},
-    problem::{Result, panel},
-};
+use crate::{problem::Result, state::Console};
 
 /// The states `parked` and `retrying` also match at a consumer. A consumer that cannot be read only adds a problem.
-pub(crate) async fn read(monitor: &Monitor, pool: &mut Pool, mut query: Query) -> Result<Page> {
+pub(crate) async fn read(console: &Console, pool: &mut Pool, mut query: Query) -> Result<Page> {
+    let databases = console.options.databases();
     let mut problems = Vec::new();
     let consumers =
-        monitor.consumers.get().await.map_err(|problem| problems.push(problem)).unwrap_or_default();
+        console.monitor.consumers.get().await.map_err(|problem| problems.push(problem)).unwrap_or_default();
     if matches!(query.state.as_str(), "parked" | "retrying") {
-        let failed =
-            panel("the waiting events", failed_ids(monitor, pool, &consumers, query.state == "parked"));
+        let failed = timed::read(
+            "the waiting events",
+            failed_ids(&databases, pool, &consumers, query.state == "parked"),
+        );
         query.in_state_at_consumer =
             failed.await.map_err(|problem| problems.push(problem)).unwrap_or_default();
     }
 
-    let mut page = list::list(pool, &monitor.databases(), &query).await?;
-    problems
-        .extend(panel("the consumers' results", add_results(pool, &consumers, &mut page.events)).await.err());
+    let mut page = list::list(pool, &databases, &query).await?;
+    problems.extend(
+        timed::read("the consumers' results", add_results(pool, &consumers, &mut page.events)).await.err(),
+    );
 
     page.problems.extend(problems.iter().chain(&consumers.problems).map(ToString::to_string));
     Ok(page)
 }
 
 async fn failed_ids(
-    monitor: &Monitor,
+    databases: &Databases,
     pool: &mut Pool,
     consumers: &Consumers,
     are_parked: bool,
 ) -> Result<Vec<Uuid>> {
     let mut ids = Vec::new();
-    for database in monitor.databases().all() {
+    for database in databases.all() {
         if consumers
             .all
             .iter()

@@ -1,9 +1,9 @@
 //! The web console and the HTTP API.
 //!
-//! `routes` lists every route and who may use it, and `middleware` enforces those permissions. Pages are askama
+//! `routes` lists every route with its audience, and `middleware` enforces those permissions. Pages are askama
 //! templates, which escape every value. A page with live data receives its updated HTML as server-sent events.
 //!
-//! `monitor` samples the outboxes and consumers in the background, and runs the checkers of watched consumers.
+//! `monitor` calls the readers of `operations::status` in the background, and runs the checkers of watched consumers.
 //! `checks` runs the slower checks on request.
 //!
 //! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `metrics`, `shop`, `pages`,
@@ -17,8 +17,6 @@ mod checks;
 mod crash_lab;
 mod error;
 mod event_list;
-#[doc(hidden)]
-pub mod internal;
 mod metrics;
 mod middleware;
 mod monitor;
@@ -29,15 +27,11 @@ mod routes;
 mod shop;
 mod state;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use auth::Quota;
 use axum_server::{Handle, tls_rustls::RustlsConfig};
-use operations::{Databases, internal::Advisor};
-use tokio::{
-    net::TcpListener,
-    sync::{Semaphore, watch},
-};
+use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
 
 pub use access::Access;
@@ -58,35 +52,10 @@ pub async fn serve(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    serve_with_config(options, None, listener, shutdown).await
-}
-
-/// Does the same as [`serve`]. `publisher_config` is the publisher's settings file, for the checks of the Health page.
-pub async fn serve_with_config(
-    options: Options,
-    publisher_config: Option<PathBuf>,
-    listener: TcpListener,
-    shutdown: CancellationToken,
-) -> Result<(), Error> {
-    let databases = options.databases.clone();
-    let advisor =
-        Advisor { config: publisher_config, sources: databases.all().to_vec(), ..Advisor::default() };
-    serve_changing(options, watch::channel(Arc::new(databases)).1, advisor, listener, shutdown).await
-}
-
-/// `databases` replaces `options.databases`, so that the console follows tenants that come and go.
-#[doc(hidden)]
-pub async fn serve_changing(
-    options: Options,
-    databases: watch::Receiver<Arc<Databases>>,
-    advisor: Advisor,
-    listener: TcpListener,
-    shutdown: CancellationToken,
-) -> Result<(), Error> {
     options.access.validate()?;
     let tls = options.access.guard.tls().map(RustlsConfig::from_config);
     let console = Arc::new(state::Console {
-        monitor: monitor::Monitor::new(databases, advisor),
+        monitor: Default::default(),
         checks: Default::default(),
         live_pool: Default::default(),
         options,
@@ -117,6 +86,6 @@ pub async fn serve_changing(
     tokio::select! {
         served = async { tokio::try_join!(serve, stop) } => Ok(served.map(drop)?),
         never = monitor.run(options) => match never {},
-        never = checks.run(options, monitor, monitor.advisor.config.as_deref()) => match never {},
+        never = checks.run(options, monitor) => match never {},
     }
 }

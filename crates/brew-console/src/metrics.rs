@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use operations::internal::ConsumerStatus;
+use inbox::status::ConsumerStatus;
+use operations::status::Consumers;
 use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 use telemetry::catalogue::{self, Metric};
 
 use crate::{
-    monitor::Consumers,
     problem::{Problem, Result},
     state::App,
 };
@@ -16,7 +16,7 @@ pub(crate) async fn page(console: App) -> Result<String> {
     let consumers = console.monitor.consumers.get().await?;
     // An empty page would look healthy.
     if let Some(problem) = consumers.problems.first().filter(|_| consumers.all.is_empty()) {
-        return Err(problem.clone());
+        return Err(problem.clone().into());
     }
     render(&consumers).map_err(Problem::unavailable)
 }

@@ -1,16 +1,21 @@
 //! The console's configuration.
 
+use std::sync::Arc;
+
 use messaging::KafkaOptions;
-use operations::{Databases, shop::client::Server};
+use operations::{Databases, advice::Advisor, shop::client::Server};
+use tokio::sync::watch;
 
 use crate::access::Access;
 
 /// The systems that the console connects to, and its access rules.
 pub struct Options {
-    /// The rules for who may use the console.
+    /// The access rules.
     pub access: Access,
-    /// The databases with the outboxes and inboxes.
-    pub databases: Databases,
+    /// The databases with the outboxes and inboxes. They change as tenants come and go.
+    pub databases: watch::Receiver<Arc<Databases>>,
+    /// Builds the options of advised commands. Its `config` is the publisher's settings file, which `doctor` checks.
+    pub advisor: Advisor,
     /// The Kafka brokers and credentials.
     pub kafka: KafkaOptions,
     /// The address of order-service. The console calls it only if `databases` are the shop's databases.
@@ -19,4 +24,11 @@ pub struct Options {
     pub jaeger: String,
     /// The URLs of the consumers' admin ports, which serve their metrics.
     pub metrics: Vec<url::Url>,
+}
+
+impl Options {
+    /// The databases that exist now.
+    pub(crate) fn databases(&self) -> Arc<Databases> {
+        Arc::clone(&self.databases.borrow())
+    }
 }

@@ -1,15 +1,12 @@
 //! The error type for one failed request or one failed panel. A panel is a section of a page that loads its own data.
 
-use std::time::Duration;
-
 use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
+use operations::timed::{self, ReadError};
 use serde::Serialize;
 use tonic::Code;
-
-pub(crate) const PANEL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Why a request failed.
 #[derive(Debug, Clone, Serialize, thiserror::Error, utoipa::ToSchema)]
@@ -42,33 +39,15 @@ impl Problem {
     pub(crate) fn unavailable(error: impl std::error::Error + 'static) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, telemetry::chain(&error))
     }
-
-    pub(crate) fn unreadable(source: &str, cause: Self) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot read {source}: {}", cause.error))
-    }
 }
 
-/// Runs `read`, which loads the data for one section of a page. Gives up after `PANEL_TIMEOUT`, so that a server that
-/// is down does not delay the rest of the page. `source` describes what is being read, for the error message.
+/// Runs `read`, which loads the data for one section of a page. Gives up after [`timed::TIMEOUT`], so that a server
+/// that is down does not delay the rest of the page. `source` describes what is being read, for the error message.
 pub(crate) async fn panel<T, E: Into<Problem>>(
     source: &str,
     read: impl Future<Output = std::result::Result<T, E>>,
 ) -> Result<T> {
-    panel_within(PANEL_TIMEOUT, source, read).await
-}
-
-/// Does the same as [`panel`], with the timeout `limit`.
-pub(crate) async fn panel_within<T, E: Into<Problem>>(
-    limit: Duration,
-    source: &str,
-    read: impl Future<Output = std::result::Result<T, E>>,
-) -> Result<T> {
-    let cause = match tokio::time::timeout(limit, read).await {
-        Ok(Ok(data)) => return Ok(data),
-        Ok(Err(error)) => error.into(),
-        Err(_) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("no answer within {limit:?}")),
-    };
-    Err(Problem::unreadable(source, cause))
+    Ok(timed::read(source, async { read.await.map_err(Into::<Problem>::into) }).await?)
 }
 
 impl From<operations::Error> for Problem {
@@ -89,7 +68,7 @@ macro_rules! unavailable_from {
         }
     )*};
 }
-unavailable_from!(askama::Error, messaging::Error, outbox::Error, tokio_postgres::Error);
+unavailable_from!(ReadError, askama::Error, messaging::Error, outbox::Error, tokio_postgres::Error);
 #[cfg(feature = "lab")]
 unavailable_from!(brew_outbox::Error);
 

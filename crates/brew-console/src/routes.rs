@@ -1,4 +1,4 @@
-//! Lists every route, and who may use it.
+//! Lists every route with its audience.
 
 use std::sync::Arc;
 
@@ -38,8 +38,6 @@ fn routes() -> Vec<Route> {
         get("/failures/events", Operators, failures::events),
         post("/actions/confirm", Operators, actions::confirm),
         post("/actions", Operators, actions::on_selection),
-        post("/failures/rows", Operators, actions::on_rows),
-        post("/failures/dead-letters", Operators, actions::on_dead_letters),
         post("/failures/outbox", Operators, actions::on_outbox),
         post("/failures/consumer", Operators, control::submit),
         get("/timers", Operators, timers::page),
@@ -90,7 +88,6 @@ fn post<T: 'static>(path: &'static str, audience: Audience, handler: impl Handle
 }
 
 /// Returns each route as `METHOD /path`, so that the access test can check that it covers every route.
-#[doc(hidden)]
 pub fn route_names() -> Vec<String> {
     routes().iter().map(|route| format!("{} {}", route.method, route.path)).collect()
 }

@@ -5,7 +5,6 @@ mod doctor;
 
 use std::{
     convert::Infallible,
-    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -14,7 +13,7 @@ use operations::{
     Database,
     verify::outbox::{Report, Window, verify},
 };
-use outbox::internal::Finding;
+use outbox::admin::finding::Finding;
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
@@ -33,19 +32,13 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    pub(crate) async fn run(
-        &self,
-        options: &Options,
-        monitor: &Monitor,
-        publisher_config: Option<&Path>,
-    ) -> Infallible {
+    pub(crate) async fn run(&self, options: &Options, monitor: &Monitor) -> Infallible {
         let verify_last_hour = |outbox: Database| async move {
-            let mut window = Window::default();
-            window.since = Some(SystemTime::now() - VERIFY_WINDOW);
+            let window = Window { since: Some(SystemTime::now() - VERIFY_WINDOW), ..Window::default() };
             Ok(verify(&mut outbox.open().await?, &options.kafka, &window).await?)
         };
         tokio::select! {
-            never = self.doctor.serve(|()| doctor::run(options, monitor, publisher_config)) => never,
+            never = self.doctor.serve(|()| doctor::run(options, monitor)) => never,
             never = self.verify.serve(verify_last_hour) => never,
         }
     }

@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use messaging::KafkaOptions;
-use operations::internal::run_checker;
+use operations::{status::Consumers, watch::run_checker};
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Consumers, INTERVAL, sampled::Sampled};
+use super::sampled::{INTERVAL, Sampled};
 
 /// Each comparison has its own Kafka client, and can take about 20 MB.
 const MAX_COMPARISONS: usize = 3;

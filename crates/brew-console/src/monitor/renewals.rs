@@ -2,33 +2,36 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use axum::http::StatusCode;
 use messaging::KafkaOptions;
-use operations::dead_letters::{Renewer, Subscription};
+use operations::{
+    dead_letters::{Renewer, Subscription},
+    status::Consumers,
+    timed::ReadError,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use super::{Consumers, INTERVAL, dead_letters::SCAN_TIMEOUT, sampled::Sampled};
-use crate::problem::{Problem, Result};
+use super::sampled::{INTERVAL, Sampled};
 
 /// An operator can shorten a topic's retention at any time.
 const MAX_PAUSE: Duration = Duration::from_mins(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 struct Topic {
     renewer: Renewer,
     next_check: Option<Instant>,
-    problem: Option<Problem>,
+    problem: Option<ReadError>,
 }
 
 /// Keeps `problems` up to date with the renewals that fail.
 pub(super) async fn run(
     consumers: &Sampled<Consumers>,
     kafka: &KafkaOptions,
-    problems: &watch::Sender<Vec<Problem>>,
+    problems: &watch::Sender<Vec<ReadError>>,
 ) -> Infallible {
     // The key is a dead letter topic and the name of its consumer's database.
     let mut topics = BTreeMap::<(String, String), Topic>::new();
@@ -52,15 +55,19 @@ pub(super) async fn run(
     }
 }
 
-async fn renew(renewer: &mut Renewer, subscription: &Subscription, kafka: &KafkaOptions) -> Result<Duration> {
-    let cause = match timeout(SCAN_TIMEOUT, Box::pin(renewer.renew(subscription, kafka))).await {
+async fn renew(
+    renewer: &mut Renewer,
+    subscription: &Subscription,
+    kafka: &KafkaOptions,
+) -> Result<Duration, ReadError> {
+    let cause = match timeout(TIMEOUT, Box::pin(renewer.renew(subscription, kafka))).await {
         Ok(Ok(pause)) => return Ok(pause),
         Ok(Err(error)) => telemetry::chain(&error),
-        Err(_) => format!("no answer within {SCAN_TIMEOUT:?}"),
+        Err(_) => format!("no answer within {TIMEOUT:?}"),
     };
 
     let topic = subscription.dead_letter_topic();
     let message = format!("Cannot keep the dead letters of {topic} from expiring: {cause}");
     tracing::warn!("{message}");
-    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, message))
+    Err(ReadError(message))
 }

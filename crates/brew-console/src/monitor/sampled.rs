@@ -2,19 +2,28 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::http::StatusCode;
+use operations::timed::{self, ReadError};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout},
 };
 
-use super::pause_after;
-use crate::problem::{PANEL_TIMEOUT, Problem, Result};
-
+/// The shortest pause between two samples, and between two updates of a live page.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
+/// The longest pause with a few outboxes.
+pub(crate) const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// A pause is this many times as long as the read before it.
+const PAUSE_FACTOR: u32 = 25;
 /// A sample is out of date once the next one is this late.
 const GRACE: Duration = Duration::from_secs(30);
 /// How long a request waits for a sample. This is long enough for one read to time out.
-const WAIT: Duration = PANEL_TIMEOUT.saturating_add(Duration::from_secs(2));
+const WAIT: Duration = timed::TIMEOUT.saturating_add(Duration::from_secs(2));
+
+/// The pause after a read that started at `began`. A slower read gets a longer pause, so that the console adds little
+/// load to a busy server.
+pub(crate) fn pause_after(began: Instant, longest: Duration) -> Duration {
+    (began.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, longest)
+}
 
 #[derive(Default)]
 pub(crate) struct Sampled<T> {
@@ -39,7 +48,7 @@ impl<T> Sampled<T> {
         let _either = timeout(pause, self.wake.notified()).await;
     }
 
-    pub(crate) fn latest(&self) -> Result<Arc<T>> {
+    pub(crate) fn latest(&self) -> Result<Arc<T>, ReadError> {
         let why = match &*self.sample.borrow() {
             Some(sample) if Instant::now() < sample.valid_until => return Ok(Arc::clone(&sample.value)),
             Some(sample) => format!(
@@ -48,11 +57,11 @@ impl<T> Sampled<T> {
             ),
             None => "The figures are unknown. The first sample is still being read.".to_owned(),
         };
-        Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, why))
+        Err(ReadError(why))
     }
 
     /// Returns the latest sample. Just after start-up, waits for the first one.
-    pub(crate) async fn get(&self) -> Result<Arc<T>> {
+    pub(crate) async fn get(&self) -> Result<Arc<T>, ReadError> {
         let _checked_below = timeout(WAIT, self.sample.subscribe().wait_for(Option::is_some)).await.is_ok();
         self.latest()
     }
@@ -69,7 +78,6 @@ impl<T> Sampled<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::MAX_INTERVAL;
 
     #[tokio::test(start_paused = true)]
     async fn sample_is_unknown_before_the_first_read_and_while_a_read_hangs() {

@@ -3,7 +3,7 @@
 
 use askama::Template;
 use axum::{Extension, Form, response::Redirect};
-use operations::actions::{Action, Kind, MAX_TARGETS, Outcome, Target};
+use operations::actions::{Action, Kind, Outcome, Target};
 use serde::Deserialize;
 
 use super::{Frame, Rendered, html};
@@ -75,7 +75,7 @@ fn verb(action: &Action) -> &'static str {
     match action {
         Action::Discard => "discard",
         Action::Republish => "republish",
-        _ => "redrive",
+        Action::Redrive => "redrive",
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn field_name(kind: &Kind) -> &'static str {
     match kind {
         Kind::Row => "row",
         Kind::WaitingEvent => "waiting-event",
-        _ => "dead-letter",
+        Kind::DeadLetter => "dead-letter",
     }
 }
 
@@ -100,75 +100,14 @@ pub(crate) async fn on_selection(
     selection: Selection,
 ) -> Result<Redirect> {
     let request = parse(selection, false)?;
-    Ok(show_result(request.action, &perform(&console, &visitor, &request).await?))
-}
-
-fn show_result(action: Action, outcomes: &[Outcome]) -> Redirect {
+    let outcomes = perform(&console, &visitor, &request).await?;
     let count = outcomes.iter().filter(|outcome| outcome.changed).count();
-    Redirect::to(&match action {
-        Action::Republish => "/audit".to_owned(),
+
+    Ok(Redirect::to(&match request.action {
+        Action::Redrive => format!("/failures?redriven={count}"),
         Action::Discard => format!("/failures?discarded={count}"),
-        _ => format!("/failures?redriven={count}"),
-    })
-}
-
-/// The form that version 1.0.0 posted for a group of failures. Scripts may still post it.
-#[derive(Deserialize)]
-pub(crate) struct GroupForm {
-    source: String,
-    /// Outbox ids or dead letter positions, separated by spaces.
-    ids: String,
-    action: GroupAction,
-    reason: String,
-    /// Required for a discard.
-    confirmed: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum GroupAction {
-    RedriveOne,
-    RedriveAll,
-    Discard,
-}
-
-pub(crate) async fn on_rows(
-    console: App,
-    visitor: Extension<Visitor>,
-    Form(form): Form<GroupForm>,
-) -> Result<Redirect> {
-    on_group(console, &visitor, Kind::Row, form).await
-}
-
-pub(crate) async fn on_dead_letters(
-    console: App,
-    visitor: Extension<Visitor>,
-    Form(form): Form<GroupForm>,
-) -> Result<Redirect> {
-    on_group(console, &visitor, Kind::DeadLetter, form).await
-}
-
-async fn on_group(console: App, visitor: &Visitor, kind: Kind, form: GroupForm) -> Result<Redirect> {
-    let (action, count) = match (form.action, form.confirmed) {
-        (GroupAction::RedriveOne, _) => (Action::Redrive, 1),
-        (GroupAction::RedriveAll, _) => (Action::Redrive, usize::MAX),
-        (GroupAction::Discard, Some(_)) => (Action::Discard, usize::MAX),
-        (GroupAction::Discard, None) => return Err(Problem::invalid("confirmed: is required for a discard")),
-    };
-    let targets: Vec<_> =
-        form.ids.split_whitespace().take(count).map(|id| Target::new(kind, &form.source, id)).collect();
-    let mut outcomes = Vec::new();
-    for targets in targets.chunks(MAX_TARGETS) {
-        let request = ActionRequest {
-            action,
-            targets: targets.to_vec(),
-            topic: String::new(),
-            reason: form.reason.clone(),
-            dry_run: false,
-        };
-        outcomes.extend(perform(&console, visitor, &request).await?);
-    }
-    Ok(show_result(action, &outcomes))
+        Action::Republish => "/audit".to_owned(),
+    }))
 }
 
 #[derive(Deserialize)]
@@ -184,8 +123,8 @@ pub(crate) async fn on_outbox(
     form: Form<Switch>,
 ) -> Result<Redirect> {
     let decider = decider(&visitor, &form.reason)?;
-    let mut client = console.monitor.databases().select(Some(&form.source), "source")?.open().await?;
-    outbox::pause(&mut client, form.paused, decider).await?;
+    let mut client = console.options.databases().select(Some(&form.source), "source")?.open_outbox().await?;
+    outbox::admin::pause(&mut client, form.paused, decider).await?;
     console.monitor.outboxes.refresh().await;
     Ok(Redirect::to("/failures#publishing"))
 }

@@ -24,8 +24,8 @@ struct Page {
 
 pub(crate) async fn page(console: App) -> Rendered {
     let (mut entries, mut problems, mut pool) = (Vec::new(), Vec::new(), Pool::default());
-    for database in console.monitor.databases().all() {
-        match panel(&database.name, audit::pooled_entries(&mut pool, database, SHOWN)).await {
+    for database in console.options.databases().all() {
+        match panel(&database.name, audit::entries(&mut pool, database, SHOWN)).await {
             Ok(found) => entries.extend(found),
             Err(problem) => problems.push(problem),
         }

@@ -43,9 +43,9 @@ pub(crate) async fn tail(console: App, raw: RawQuery, Query(query): Query<list::
 }
 
 async fn render(console: App, RawQuery(raw): RawQuery, query: list::Query, is_live: bool) -> Rendered {
-    let databases = &console.monitor.databases();
+    let databases = &console.options.databases();
     let raw = raw.unwrap_or_default();
-    let page = event_list::read(&console.monitor, &mut Pool::default(), query.clone()).await?;
+    let page = event_list::read(&console, &mut Pool::default(), query.clone()).await?;
     let filters =
         form_urlencoded::parse(raw.as_bytes()).filter(|(name, value)| name != "cursor" && !value.is_empty());
     html(Page {
@@ -62,7 +62,7 @@ pub(crate) async fn events(console: App, Query(query): Query<list::Query>) -> Re
     polled(console, move |console, mut pool| {
         let query = query.clone();
         async move {
-            let page = event_list::read(&console.monitor, &mut pool, query).await;
+            let page = event_list::read(&console, &mut pool, query).await;
             (page.map(|page| Rows { page, can_select: false }), pool)
         }
     })

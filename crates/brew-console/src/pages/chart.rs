@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use askama::Template;
+use operations::status::History;
 
 use super::grouped;
-use crate::monitor::History;
 
 /// A chart covers at least this many seconds, so that the first samples are not stretched over its whole width.
 const MIN_SECONDS: u32 = 300;

@@ -5,7 +5,7 @@ use axum::{
     Extension, Form,
     response::{IntoResponse, Redirect, Response},
 };
-use operations::internal::{Control, control_consumer};
+use operations::consumers::{Control, control_consumer};
 use serde::Deserialize;
 
 use super::{Frame, html};
@@ -46,7 +46,7 @@ pub(crate) async fn submit(
         "retire" => Control::Retire,
         _ => return Err(Problem::invalid("action: must be pause, resume, accept-gap or retire")),
     };
-    let database = console.monitor.databases().select(Some(&form.source), "source")?;
+    let database = console.options.databases().select(Some(&form.source), "source")?;
     let decider = decider(&visitor, form.reason.as_deref().unwrap_or("dry run"))?;
     let dry_run = form.reason.is_none();
 

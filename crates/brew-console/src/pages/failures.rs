@@ -5,11 +5,12 @@ use std::{collections::HashSet, sync::Arc};
 
 use askama::Template;
 use axum::{extract::Query, response::Response};
+use inbox::status::ConsumerStatus;
 use operations::{
     Pool,
     actions::Kind,
-    failures::{Cause, Failure},
-    internal::ConsumerStatus,
+    failures::{Cause, Failure, FailureList},
+    status::Consumers,
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -17,7 +18,6 @@ use utoipa::IntoParams;
 use super::{Frame, Rendered, actions::field_name, clock, encoded, grouped, html, polled};
 use crate::{
     actions::{Failures, list_failures},
-    monitor::{Consumers, FailureList},
     problem::Result,
     state::App,
 };

@@ -28,7 +28,7 @@ pub(crate) struct SearchForm {
 
 pub(crate) async fn page(console: App, form: Query<SearchForm>) -> Rendered {
     let Options { kafka, jaeger, .. } = &console.options;
-    let databases = &console.monitor.databases();
+    let databases = &console.options.databases();
     let query = form.q.trim().to_owned();
     let search = match form.outbox.as_ref().zip(form.row) {
         Some((outbox, id)) => Some(find_row(databases, kafka, outbox, id).await?),

@@ -11,15 +11,21 @@ use axum::{
     http::StatusCode,
     response::{Redirect, Response},
 };
-use operations::{Database, verify::outbox::Report};
-use outbox::bridge;
-use outbox::internal::{Finding, Level};
+use operations::{
+    Database,
+    status::{self, Outbox},
+    timed::ReadError,
+    verify::outbox::Report,
+};
+use outbox::{
+    admin::finding::{Finding, Level},
+    bridge,
+};
 use serde::Deserialize;
 
 use super::{Attention, Frame, Rendered, clock, encoded, grouped, html, polled};
 use crate::{
     checks::Progress,
-    monitor::{self, Outbox},
     problem::{Problem, Result},
     state::App,
 };
@@ -39,8 +45,8 @@ struct Page {
 #[derive(Template)]
 #[template(path = "health_live.html")]
 struct Results {
-    findings: Vec<monitor::Finding>,
-    outboxes: Result<Arc<Vec<Outbox>>>,
+    findings: Vec<status::Finding>,
+    outboxes: std::result::Result<Arc<Vec<Outbox>>, ReadError>,
     doctor: Progress<(), Vec<Finding>>,
     verify: Progress<Database, Report>,
 }
@@ -73,7 +79,7 @@ pub(crate) struct VerifyForm {
 }
 
 pub(crate) async fn verify(console: App, form: Form<VerifyForm>) -> Result<Redirect> {
-    match console.checks.verify.start(console.monitor.databases().select(Some(&form.source), "source")?) {
+    match console.checks.verify.start(console.options.databases().select(Some(&form.source), "source")?) {
         true => Ok(Redirect::to("/health#verify")),
         false => {
             Err(Problem::new(StatusCode::CONFLICT, "another outbox is being verified; wait for its result"))
@@ -88,7 +94,7 @@ fn unhealthy(outboxes: &[Outbox]) -> Vec<&Outbox> {
     found
 }
 
-/// Each known bridge with the name of its outbox. The broken ones come first.
+/// Each known bridge with the name of its outbox. Broken bridges are listed first.
 fn bridges(outboxes: &[Outbox]) -> Vec<(&str, &bridge::Status)> {
     let mut found = Vec::new();
     for Outbox { name, backlog, .. } in outboxes {

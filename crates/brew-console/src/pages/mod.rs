@@ -22,11 +22,14 @@ use axum::{
     response::{Html, IntoResponse, Response, Sse, sse::Event},
 };
 use futures::{Stream, StreamExt, future::ready, stream};
-use operations::Pool;
+use operations::{
+    Pool,
+    status::{Finding, Kind},
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    monitor::{Finding, INTERVAL, Kind, MAX_INTERVAL, pause_after},
+    monitor::{INTERVAL, MAX_INTERVAL, pause_after},
     problem::{Problem, Result},
     state::{App, Console},
 };
@@ -56,18 +59,32 @@ pub(crate) struct Attention {
 
 impl Attention {
     fn of(console: &Console) -> Self {
-        let mut findings = console.monitor.findings();
+        let mut findings = console.monitor.findings(&console.options);
         if let Some(last) = console.checks.verify.progress().last
             && last.result.as_ref().is_ok_and(|report| report.missing + report.stale > 0)
         {
             let summary = format!("{}: events missing from Kafka, or stale there", last.input.name);
             let command = format!(
                 "brewctl outbox verify --since 1h{}",
-                console.monitor.advisor.for_outbox(&last.input)
+                console.options.advisor.for_outbox(&last.input)
             );
             findings.push(Finding::new(Kind::MissingFromKafka, summary, command));
         }
         Self { findings }
+    }
+}
+
+/// The page that has the details of `finding`.
+fn page_of(finding: &Finding) -> &'static str {
+    match finding.kind {
+        Kind::BrokenBridge | Kind::StoppedStream | Kind::SchemaDrift | Kind::MissingFromKafka => "/health",
+        Kind::RetainedWal | Kind::FullNotifyQueue => "/health",
+        Kind::OverdueTimers => "/timers",
+        Kind::FailedRows | Kind::DeadLetters | Kind::ConsumerGap | Kind::ConsumerPaused => "/failures",
+        Kind::ParkedEvents | Kind::RetryingEvents | Kind::OldWaitingEvents | Kind::UnprunedInbox => {
+            "/failures"
+        }
+        _ => "/",
     }
 }
 
@@ -81,7 +98,7 @@ impl Frame {
     pub(crate) fn public(console: &Console, title: &'static str) -> Self {
         let access = &console.options.access;
         let mut links = vec![("/", "Pipeline")];
-        links.extend(console.options.databases.is_shop().then_some(("/shop", "Shop")));
+        links.extend(console.options.databases().is_shop().then_some(("/shop", "Shop")));
         links.extend([
             ("/browse", "Events"),
             ("/find", "Find"),

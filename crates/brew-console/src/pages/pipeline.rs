@@ -5,14 +5,11 @@ use std::time::Duration;
 use askama::Template;
 use axum::{extract::Query, response::Response};
 use futures::FutureExt;
+use operations::status::{Backlog, Consumer, Outbox};
 use serde::Deserialize;
 
 use super::{Frame, Rendered, chart::chart, encoded, grouped, html, polled};
-use crate::{
-    monitor::{Backlog, Consumer, Outbox, Samples},
-    problem::Result,
-    state::App,
-};
+use crate::{monitor::Samples, problem::Result, state::App};
 
 /// This many outboxes get a card with charts. The others are listed in a table.
 const MAX_CARDS: usize = 6;
@@ -73,7 +70,7 @@ impl Figures {
 
 pub(crate) async fn page(console: App, Query(Only { outbox }): Query<Only>) -> Rendered {
     if !outbox.is_empty() {
-        console.monitor.databases().select(Some(&outbox), "outbox")?;
+        console.options.databases().select(Some(&outbox), "outbox")?;
     }
     let figures = Figures::read(console.clone(), outbox).await;
     html(Page { frame: Frame::new(&console, "Pipeline"), figures })

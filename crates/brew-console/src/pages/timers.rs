@@ -2,15 +2,14 @@
 
 use askama::Template;
 use axum::{Extension, Form, extract::Query, response::Redirect};
-use operations::timestamp;
-use outbox::internal::timers::{self, Timer};
+use operations::{status::State, timestamp};
+use outbox::timers::{self, Timer};
 use serde::Deserialize;
 
 use super::{Frame, Rendered, encoded, html};
 use crate::{
     access::Visitor,
     actions::decider,
-    monitor::State,
     problem::{Problem, Result, panel},
     state::App,
 };
@@ -40,7 +39,7 @@ pub(crate) async fn page(console: App, Query(mut filter): Query<Filter>) -> Rend
         let first = sampled.iter().min_by_key(|outbox| outbox.state() != State::OverdueTimers);
         filter.source = first.ok_or_else(|| Problem::not_found("there is no outbox"))?.name.clone();
     }
-    let client = console.monitor.databases().select(Some(&filter.source), "source")?.open().await?;
+    let client = console.options.databases().select(Some(&filter.source), "source")?.open_outbox().await?;
     let timers = panel("Postgres", timers::list(&client, &filter.q, SHOWN)).await?;
     let outboxes = sampled.iter().map(|outbox| outbox.name.clone()).collect();
     html(Page { frame: Frame::new(&console, "Timers"), outboxes, filter, timers })
@@ -60,7 +59,7 @@ pub(crate) async fn cancel(
     form: Form<Cancellation>,
 ) -> Result<Redirect> {
     let decider = decider(&visitor, &form.reason)?;
-    let mut client = console.monitor.databases().select(Some(&form.source), "source")?.open().await?;
+    let mut client = console.options.databases().select(Some(&form.source), "source")?.open_outbox().await?;
     if !timers::cancel(&mut client, &form.key, decider).await? {
         return Err(Problem::not_found("no timer with this key is waiting; it may have fired"));
     }

@@ -107,7 +107,7 @@ pub(crate) struct Orders {
 
 impl Orders {
     pub(crate) async fn connect(console: &Console, visitor: &Visitor) -> Result<Self> {
-        if !console.options.databases.is_shop() {
+        if !console.options.databases().is_shop() {
             return Err(Problem::not_found("this console is not connected to the coffee shop"));
         }
         let mut server = console.options.order_service.clone();
@@ -119,12 +119,9 @@ impl Orders {
 
     pub(crate) async fn place(&mut self, new: NewOrder, idempotency_key: String) -> Result<Placed> {
         let lines = new.lines.into_iter().map(|Line { sku, quantity }| pb::OrderLine { sku, quantity });
-        let request = pb::PlaceOrderRequest {
-            customer: self.caller.customer(new.customer)?,
-            lines: lines.collect(),
-            payment_token: new.payment_token,
-            idempotency_key,
-        };
+        let customer = self.caller.customer(new.customer)?;
+        let request =
+            pb::PlaceOrderRequest::new(customer, lines.collect(), idempotency_key, new.payment_token);
         let response = self.client.place_order(request).await?;
         let (trace_id, placed) = (client::trace_id(&response), response.into_inner());
         Ok(Placed { order: Order::from_proto(placed.order)?, replayed: placed.replayed, trace_id })

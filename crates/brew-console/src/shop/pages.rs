@@ -45,7 +45,7 @@ pub(crate) async fn page(console: App, visitor: Extension<Visitor>) -> Rendered 
 }
 
 async fn menu(console: &App) -> Result<Vec<MenuItem>> {
-    let client = console.options.databases.select(Some("order-service"), "the database")?.open().await?;
+    let client = console.options.databases().select(Some("order-service"), "the database")?.open().await?;
     let rows = client
         .query_typed("select sku, name, price_minor, currency from menu order by price_minor limit 100", &[])
         .await?;
