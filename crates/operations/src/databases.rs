@@ -79,7 +79,7 @@ impl Databases {
     }
 
     /// Whether `database` belongs to one of the shop's own services, whose consumer and topics are fixed.
-    pub(crate) fn is_built_in(&self, database: &Database) -> bool {
+    pub fn is_built_in(&self, database: &Database) -> bool {
         self.is_shop() && shop::SERVICES.contains(&database.name.as_str())
     }
 
