@@ -159,7 +159,10 @@ fn envelope(outbox_id: i64, event_id: Uuid) -> Envelope {
 }
 
 async fn accept_in_rust(tx: &DatabaseTransaction, envelopes: &[Envelope]) -> anyhow::Result<usize> {
-    let arrivals: Vec<_> = envelopes.iter().map(|envelope| Arrival { envelope, first_place: None }).collect();
+    let arrivals: Vec<_> = envelopes
+        .iter()
+        .map(|envelope| Arrival { envelope, first_place: None, redriven_from: None })
+        .collect();
     let accepted = inbox::accept(tx, "rust", inbox::Identity::OutboxRow, &arrivals).await?;
     Ok(accepted.iter().filter(|one| one.is_new() == Some(true)).count())
 }

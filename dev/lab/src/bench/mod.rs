@@ -41,7 +41,7 @@ use drain::{Drain, WARMUP};
 use environment::{Environment, Part};
 use report::{Rates, Results};
 
-pub use args::Args;
+pub(crate) use args::Args;
 
 /// Runs the selected benchmarks, prints their results and writes `bench.json` and `bench.svg`. If a benchmark fails its
 /// correctness check, its results are omitted and the exit code is 1.

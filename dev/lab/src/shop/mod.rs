@@ -7,9 +7,7 @@ mod services;
 mod steady;
 mod storm;
 
-pub use foreground::Args;
-pub(crate) use foreground::run;
+pub(crate) use foreground::{Args, run};
 pub(crate) use orders::{WatchedOrder, place_and_watch};
 pub(crate) use services::{Shop, open, prepare};
-pub use storm::Args as StormArgs;
-pub(crate) use storm::run as storm;
+pub(crate) use storm::{Args as StormArgs, run as storm};

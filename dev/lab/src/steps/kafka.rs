@@ -13,8 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {
-    Ok(topics::create_or_explain(&kafka_options(state.brokers()?)?, &TopicNames::SHOP, PARTITIONS, None)
-        .await?)
+    Ok(topics::create(&kafka_options(state.brokers()?)?, &TopicNames::SHOP, PARTITIONS, None).await?)
 }
 
 /// Returns the end offset of each partition of `topic`.

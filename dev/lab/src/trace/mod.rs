@@ -18,8 +18,7 @@ use telemetry::output::{line, note, printable, verdict};
 
 use jaeger::{Span, Trace};
 
-pub use demo::DemoArgs;
-pub(crate) use demo::demo;
+pub(crate) use demo::{DemoArgs, demo};
 pub(crate) use jaeger::Jaeger;
 
 /// The wait between two queries to Jaeger. Services export their spans every few seconds.
