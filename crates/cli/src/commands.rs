@@ -25,10 +25,9 @@ enum Command {
     /// folder .brew or in Docker. Installs the outbox and the inbox, creates the topics, and runs the publisher, the
     /// receivers and the console until Ctrl-C.
     Dev(dev::Args),
-    /// Install or upgrade Brew's tables, as `outbox-publisher migrate` does.
-    Migrate(publisher::Args),
-    /// Check what publishing needs, as `outbox-publisher doctor` does.
-    Doctor(publisher::Args),
+    // These two take their help from the publisher's options.
+    Migrate(publisher::MigrateArgs),
+    Doctor(publisher::DoctorArgs),
     /// Show what needs attention in all outboxes and consumers, with the next command for each finding.
     ///
     /// Exits with 1 if anything is wrong or could not be checked. It can take a minute to tell a stuck consumer from a
@@ -141,8 +140,8 @@ pub(crate) async fn run() -> anyhow::Result<ExitCode> {
 
     match parse().command {
         Command::Dev(args) => dev::run(args).await,
-        Command::Migrate(args) => publisher::run("migrate", args).await,
-        Command::Doctor(args) => publisher::run("doctor", args).await,
+        Command::Migrate(args) => publisher::migrate(args).await,
+        Command::Doctor(args) => publisher::doctor(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Order(args) => shop::order::run(args).await,
         Command::Stock(args) => shop::stock::run(args).await,

@@ -1,236 +1,209 @@
-//! `brewctl migrate` and `brewctl doctor`, which run those commands of outbox-publisher on the selected database.
+//! `brewctl migrate` and `brewctl doctor`, which call the publisher's library for the selected database.
 
-use std::{
-    os::unix::process::CommandExt,
-    path::PathBuf,
-    process::{Command, ExitCode, Stdio},
-};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail, ensure};
-use clap::Parser;
-use database::internal::url_from_environment;
-use local_dev::{dev::Running, service_command};
-use operations::{
-    Database, Databases,
-    internal::{Advisor, url_word},
+use database::urls::url_from_environment;
+use local_dev::dev::Running;
+use operations::{Database, Databases, advice::url_word, shop::SERVICES};
+use outbox::{admin::finding::Selection, shell_word};
+use outbox_publisher::{
+    doctor, migrate,
+    settings::{ConnectorArgs, Inputs, Settings},
 };
-use outbox::internal::shell_word;
 use telemetry::output::{line, note};
 
 use crate::{
     offer::offer,
-    selection::{OUTBOX_URL, Selector, Target, announce_change, refuse_fallback, require_among},
+    selection::{self, Access, Choice, Selector, Subject, announce_change, is_maintenance_database},
 };
 
-const URL_HELP: &str = "Options:
-      --url <URL>
-          URL of the database. The default is DATABASE_URL, BREW_OUTBOX_URL, or a `brewctl dev` that runs in this folder
-
-      --source <SOURCE>
-          Use the database of this service of the shop
-
-      --profile <PROFILE>
-          Name of the local environment that has the shop
-
-";
-
-/// The subcommands of `brewctl` that `doctor` advises, and that need the outbox's database.
-const COMMANDS_IN_FIXES: [&str; 10] = [
-    "migrate",
-    "dlq list",
-    "outbox accept-gap",
-    "outbox explain",
-    "outbox mode",
-    "outbox parked",
-    "outbox redrive",
-    "outbox rename",
-    "outbox resume",
-    "outbox verify",
-];
+#[derive(clap::Args)]
+pub(crate) struct MigrateArgs {
+    #[command(flatten)]
+    publisher: PublisherSelector,
+    #[command(flatten)]
+    options: migrate::Args,
+}
 
 #[derive(clap::Args)]
-#[command(disable_help_flag = true)]
-pub(crate) struct Args {
-    /// Print help
-    #[arg(short, action = clap::ArgAction::HelpShort)]
-    help: Option<bool>,
-    /// --url, --config, --source, --profile, and the options of outbox-publisher's command, which --help lists.
-    #[arg(allow_hyphen_values = true)]
-    options: Vec<String>,
-}
-
-#[derive(Parser)]
-#[command(name = "brewctl", no_binary_name = true)]
-struct OwnOptions {
+pub(crate) struct DoctorArgs {
     #[command(flatten)]
-    selector: Selector,
+    publisher: PublisherSelector,
+    #[command(flatten)]
+    options: doctor::Args,
 }
 
-/// Removes the selector's options from `options`. clap cannot pick known options from among unknown ones.
-fn take_selector(options: &mut Vec<String>) -> Selector {
-    let mut is_value = false;
-    let own = options.extract_if(.., |word| {
-        let is_option =
-            matches!(word.split('=').next(), Some("--url" | "--config" | "--source" | "--profile"));
-        std::mem::replace(&mut is_value, is_option && !word.contains('=')) || is_option
-    });
-    OwnOptions::parse_from(own).selector
+pub(crate) async fn migrate(MigrateArgs { publisher, options }: MigrateArgs) -> anyhow::Result<ExitCode> {
+    let Selected { inputs, selection, has_sources } = publisher.select().await?;
+    if !options.sql {
+        ensure!(
+            !has_sources || publisher.databases.source.is_none(),
+            "migrate changes all of the publisher's sources; remove --source"
+        );
+        inputs.database_url.iter().for_each(|url| announce_change(url));
+    }
+
+    let settings = Settings::load(&inputs)?;
+    // The report has every failure, so the log is only for those who ask for it.
+    let telemetry = std::env::var_os("RUST_LOG").map(|_| telemetry::init("outbox-publisher")).transpose()?;
+    runtime::fault::arm_from_env()?;
+    // A signal ends the process at once with the status 143, and Postgres rolls back the open migration.
+    runtime::shutdown_within(false, Duration::ZERO).context("failed to install signal handlers")?;
+
+    let report = migrate::run(settings, &options, note).await;
+    tokio::task::spawn_blocking(|| telemetry.map(telemetry::Guard::finish)).await?;
+
+    report.warnings.iter().for_each(note);
+    report.script.iter().for_each(line);
+    report.results.iter().for_each(|result| line(result.display(&selection)));
+    match &report.failure {
+        Some(failure) => bail!("{}", failure.display(&selection)),
+        None => Ok(ExitCode::SUCCESS),
+    }
 }
 
-/// clap takes the program's name in the help and in errors from the first argument.
-fn publisher_command(name: &str) -> anyhow::Result<Command> {
-    let mut command = service_command("outbox-publisher")?.into_std();
-    command.arg0("brewctl").arg(name);
-    Ok(command)
-}
+pub(crate) async fn doctor(DoctorArgs { publisher, options }: DoctorArgs) -> anyhow::Result<ExitCode> {
+    let Selected { inputs, selection, has_sources } = publisher.select().await?;
+    let Selector { url, source, .. } = &publisher.databases;
+    let has_file = inputs.file.is_some() || inputs.debezium.is_some();
+    if !options.json && !has_sources && !has_file && url.is_none() && source.is_none() {
+        refuse_shop_server(&publisher.databases).await?;
+    }
 
-fn print_help(name: &str) -> anyhow::Result<ExitCode> {
-    let help = publisher_command(name)?.arg("--help").output().context("failed to start outbox-publisher")?;
-    line(String::from_utf8_lossy(&help.stdout).replacen("Options:\n", URL_HELP, 1).trim_end());
+    let mut settings = Settings::load(&inputs);
+    if let Ok(Settings { kafka, .. }) = &mut settings
+        && source.as_deref().is_some_and(|name| SERVICES.contains(&name))
+    {
+        for topic in events::topic::ALL {
+            kafka.topic_partitions.entry(topic.to_owned()).or_insert(kafka.partitions);
+        }
+    }
+
+    runtime::fault::arm_from_env()?;
+    let report = doctor::check(settings, &options.topic, note).await;
+
+    if options.json {
+        line(report.to_json());
+    } else {
+        line(report.display(&selection));
+    }
+    let problems = report.problem_count();
+    ensure!(problems == 0, "{problems} problem(s) found");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Replaces this process, unless it has to change the output.
-pub(crate) async fn run(name: &str, Args { mut options, .. }: Args) -> anyhow::Result<ExitCode> {
-    if options.iter().any(|option| option == "--help") {
-        return print_help(name);
-    }
-
-    let is_change = name == "migrate" && options.iter().all(|option| option != "--sql");
-    let prints_fixes = name == "doctor" && options.iter().all(|option| option != "--json");
-    let has = |flag: &str| options.iter().any(|option| option == flag);
-    let may_suggest_bridge = has("--adopt") && !has("--writers-lock-first");
-    let selector = take_selector(&mut options);
-    let mut selection = Selection::of(&selector.target.advisor());
-    let mut source = None;
-    if selector.source.is_some() {
-        source = Some(selector.databases(None).await?);
-    }
-
-    let Selector { mut target, mut url, .. } = selector;
-    let has_file = target.config.is_some();
-    let has_connector = options.iter().any(|option| option.starts_with("--debezium"));
-    target.config = target.config.or_else(|| std::env::var_os("BREW_CONFIG").map(Into::into));
-    ensure!(!target.is_receiver()?, "these are a receiver's settings; pass its database with --url instead");
-
-    let mut command = publisher_command(name)?;
-    command.args(options).envs(target.config.iter().map(|file| ("BREW_CONFIG", file)));
-
-    if target.uses_default_source()? {
-        if let Some(databases) = &source
-            && let [database] = databases.all()
-        {
-            selection.select(database, &format!("--source {}", shell_word(&database.name)));
-            url = Some(database.url.clone());
-            command.envs(target.kafka_for(databases).map(|kafka| ("KAFKA_BROKERS", kafka.brokers)));
-        } else if let Some(database) = url.as_deref().and_then(|url| Database::at(url).ok()) {
-            selection.select(&database, &format!("--url {}", url_word(&database)));
-        }
-
-        if prints_fixes && url.is_none() && target.config.is_none() && !has_connector {
-            refuse_shop_server(&target).await?;
-        }
-
-        let dev = if target.config.is_some() || has_connector { Running::default() } else { Running::find() };
-        let mut url = if url.is_some() { url } else { url_from_variables()? };
-        if url.is_none()
-            && let Some(dev_url) = &dev.url
-        {
-            refuse_fallback(dev_url)?;
-            url = Some(dev_url.clone());
-        }
-        if is_change && let Some(url) = &url {
-            announce_change(url);
-        }
-
-        if url.is_some() && url == dev.url && std::env::var_os("KAFKA_BROKERS").is_none() {
-            command.envs(dev.brokers.map(|brokers| ("KAFKA_BROKERS", brokers)));
-        }
-        command.envs(url.map(|url| ("DATABASE_URL", url)));
-    } else {
-        ensure!(
-            url.is_none(),
-            "both --url and the publisher's sources select a database; remove one of them"
-        );
-        ensure!(
-            source.is_none() || !is_change,
-            "migrate changes all of the publisher's sources; remove --source"
-        );
-        if !has_file && let Some(url) = url_from_variables()? {
-            target.require_configured(&url, "DATABASE_URL and the publisher's sources")?;
-        }
-    }
-
-    if !(prints_fixes || may_suggest_bridge) || selection.options.is_empty() {
-        return Err(command.exec()).context("failed to start outbox-publisher");
-    }
-
-    // Only the stream that has the advice is captured.
-    let command =
-        if prints_fixes { command.stderr(Stdio::inherit()) } else { command.stdout(Stdio::inherit()) };
-    let output = command.output().context("failed to start outbox-publisher")?;
-    selection.insert_into(&String::from_utf8_lossy(&output.stdout)).lines().for_each(line);
-    selection.insert_into(&String::from_utf8_lossy(&output.stderr)).lines().for_each(note);
-    Ok(output.status.code().map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)))
-}
-
 /// For the shop, `DATABASE_URL` names the maintenance database. `doctor` would advise installing an outbox there.
-async fn refuse_shop_server(target: &Target) -> anyhow::Result<()> {
-    let is_maintenance = |url: &String| Database::at(url).is_ok_and(|database| database.name == "postgres");
-    let Some(url) = url_from_environment().filter(is_maintenance) else { return Ok(()) };
-    // `databases` assumes the shop if it cannot connect, and `doctor` explains that failure better.
+async fn refuse_shop_server(selector: &Selector) -> anyhow::Result<()> {
+    let Some(url) = url_from_environment().filter(|url| is_maintenance_database(url)) else { return Ok(()) };
+    // The selector assumes the shop if it cannot connect, and `doctor` explains that failure better.
     if operations::connect(&url).await.is_err() {
         return Ok(());
     }
-    let Ok(Databases::Shop(all)) = target.databases().await else { return Ok(()) };
+    let Ok(Databases::Shop(all)) = selector.named_databases(Access::Read).await else { return Ok(()) };
 
-    let options = target.advisor().shared();
+    let options = selector.target.advisor().shared();
     for Database { name, .. } in all {
         offer(&format!("check {name}"), &format!("brewctl doctor{options} --source {name}"));
     }
     bail!("DATABASE_URL names the shop's server; select one of its databases with --source")
 }
 
-/// What the commands in the publisher's advice need in order to select the same database. The publisher cannot know
-/// that, because it gets its database in variables.
-struct Selection {
-    /// For `brewctl`.
-    options: String,
-    /// For `outbox-publisher`.
-    variables: String,
+#[derive(clap::Args)]
+struct PublisherSelector {
+    #[command(flatten)]
+    databases: Selector,
+    #[command(flatten)]
+    connector: ConnectorArgs,
 }
 
-impl Selection {
-    fn of(advisor: &Advisor) -> Self {
-        let variable = |file: &PathBuf| format!("BREW_CONFIG={} ", shell_word(&file.to_string_lossy()));
-        Self { options: advisor.shared(), variables: advisor.config.iter().map(variable).collect() }
+struct Selected {
+    inputs: Inputs,
+    /// What an advised command needs in order to select the same database.
+    selection: Selection,
+    /// Whether the publisher's settings name the databases. A command then covers all of them.
+    has_sources: bool,
+}
+
+impl PublisherSelector {
+    async fn select(&self) -> anyhow::Result<Selected> {
+        let Selector { target, url, source } = &self.databases;
+        let file = target.config.clone().or_else(|| std::env::var_os("BREW_CONFIG").map(PathBuf::from));
+        let settings = selection::Settings::read(file.as_deref())?;
+        let has_sources = settings.has_sources();
+        ensure!(
+            !settings.is_receiver(),
+            "these are a receiver's settings; pass its database with --url instead"
+        );
+        ensure!(
+            !has_sources || url.is_none(),
+            "both --url and the publisher's sources select a database; remove one of them"
+        );
+
+        let mut selected = Selected {
+            inputs: Inputs { file, debezium: self.connector.debezium.clone(), ..Inputs::default() },
+            selection: self.shared_selection(),
+            has_sources,
+        };
+        if let Some(name) = source {
+            let database = self.databases.named(name, Access::Read).await?;
+            if !has_sources {
+                selected.pin(&database, format!("--source {}", shell_word(name)));
+                selected.inputs.kafka_brokers = target.kafka_of(&database).ok().map(|kafka| kafka.brokers);
+                return Ok(selected);
+            }
+        }
+
+        // `doctor` is as strict as `migrate`, because it advises that command.
+        match self.databases.choose(&settings, Subject::Publisher, Access::Change, false)? {
+            _ if has_sources => {}
+            Some(Choice::Url(chosen) | Choice::DatabaseUrl(chosen)) => match Database::at(&chosen) {
+                Ok(database) if url.is_some() => {
+                    selected.pin(&database, format!("--url {}", url_word(&database)))
+                }
+                // `doctor` reports an invalid URL as a finding.
+                _ => selected.inputs.database_url = Some(chosen),
+            },
+            // A connector's file names its own database.
+            Some(Choice::Dev(chosen)) if selected.inputs.debezium.is_none() => {
+                selected.inputs.database_url = Some(chosen);
+            }
+            _ => {}
+        }
+
+        selected.add_dev_brokers();
+        Ok(selected)
     }
 
-    fn select(&mut self, database: &Database, option: &str) {
-        self.options += &format!(" {option}");
-        self.variables += &format!("DATABASE_URL={} ", url_word(database));
-    }
+    fn shared_selection(&self) -> Selection {
+        let target = &self.databases.target;
+        let options = target.advisor().shared();
+        let variable = |file: &PathBuf| format!("BREW_CONFIG={}", shell_word(&file.to_string_lossy()));
 
-    fn insert_into(&self, report: &str) -> String {
-        let Self { options, variables } = self;
-        let mut report = report.replace("outbox-publisher migrate", "brewctl migrate");
-        for name in COMMANDS_IN_FIXES {
-            report = report.replace(&format!("brewctl {name}"), &format!("brewctl {name}{options}"));
+        Selection {
+            options: Vec::from_iter(options.strip_prefix(' ').map(str::to_owned)),
+            variables: target.config.iter().map(variable).collect(),
         }
-        for name in ["bridge", "setup-cdc"] {
-            report = report
-                .replace(&format!("outbox-publisher {name}"), &format!("{variables}outbox-publisher {name}"));
-        }
-        report
     }
 }
 
-/// outbox-publisher reads one variable, and `brewctl outbox` prefers the other, so they must agree.
-fn url_from_variables() -> anyhow::Result<Option<String>> {
-    let url = url_from_environment();
-    let outbox_url = std::env::var(OUTBOX_URL).ok();
-    if let (Some(url), Some(outbox_url)) = (&url, &outbox_url) {
-        require_among(url, &[outbox_url], "DATABASE_URL and BREW_OUTBOX_URL")?;
+impl Selected {
+    /// Uses `database`, which the command line has selected with `option`.
+    fn pin(&mut self, database: &Database, option: String) {
+        self.inputs.database_url = Some(database.url.clone());
+        self.selection.options.push(option);
+        self.selection.variables.push(format!("DATABASE_URL={}", url_word(database)));
     }
-    Ok(url.or(outbox_url))
+
+    /// The broker of `brewctl dev` serves only its own database.
+    fn add_dev_brokers(&mut self) {
+        let Inputs { file, debezium, database_url, kafka_brokers, .. } = &mut self.inputs;
+        let may_have_brokers =
+            file.is_some() || debezium.is_some() || std::env::var_os("KAFKA_BROKERS").is_some();
+        let dev = Running::find();
+
+        if !may_have_brokers && database_url.is_some() && *database_url == dev.url {
+            *kafka_brokers = dev.brokers;
+        }
+    }
 }
