@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use clap::Args;
-use outbox::Decider;
+use database::Decider;
 
 #[derive(Args)]
 pub(crate) struct Attribution {

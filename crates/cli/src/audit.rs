@@ -23,7 +23,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (mut entries, mut pool) = (Vec::new(), operations::Pool::default());
     for database in args.selector.all().await?.all() {
-        entries.extend(audit::pooled_entries(&mut pool, database, args.count).await?);
+        entries.extend(audit::entries(&mut pool, database, args.count).await?);
     }
     let entries = audit::newest(entries, args.count);
     if args.json {

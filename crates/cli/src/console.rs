@@ -62,8 +62,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let telemetry = telemetry::init("brew-console")?;
-    let guard = auth::Guard::new(&auth::Options::from_variables(settings::environment()?)?).await?;
-    let scheme = if guard.certificate().is_some() { "https" } else { "http" };
+    let auth::Options { auth, tls } = auth::Options::from_variables(settings::environment()?)?;
+    let guard = auth::Guard::new(&auth, &tls).await?;
+    let scheme = if guard.tls().is_some() { "https" } else { "http" };
     let access = Access {
         guard,
         shared_token: args.console_token.map(|token| token.trim().into()),
@@ -75,12 +76,16 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if !args.listen.ip().is_loopback() && (access.development || scheme == "http") {
         note("warning: this address is not loopback, and the console is in development mode or has no TLS");
     }
-    let databases = monitored_databases(&args.selector).await?;
+    let databases = args.selector.monitored().await?;
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());
+    let is_shop = databases.is_shop();
+    let kafka = args.selector.target().kafka_for(&databases)?;
+    let databases = watch::Sender::new(Arc::new(databases));
     let options = Options {
         access,
-        kafka: args.selector.target().kafka_for(&databases)?,
-        databases,
+        kafka,
+        databases: databases.subscribe(),
+        advisor: args.selector.advisor().await,
         order_service: args.login.server(&args.order_service)?,
         jaeger: jaeger.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
         metrics: args.metrics,
@@ -89,30 +94,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         .await
         .with_context(|| format!("cannot listen on {} (--listen)", args.listen))?;
     note(format_args!("the console is at {scheme}://{}", listener.local_addr()?));
-    let advisor = args.selector.advisor().await;
     let shutdown = runtime::shutdown_within(true, SHUTDOWN_GRACE)?;
-    let databases = watch::Sender::new(Arc::new(options.databases.clone()));
-    let is_shop = options.databases.is_shop();
-    let memory = runtime::internal::return_freed_memory(shutdown.clone());
+    let memory = runtime::return_freed_memory(shutdown.clone());
     tokio::select! {
-        served = brew_console::serve_changing(options, databases.subscribe(), advisor, listener, shutdown) => served?,
+        served = brew_console::serve(options, listener, shutdown) => served?,
         never = follow_tenants(&args.selector, &databases), if !is_shop => match never {},
         Err(error) = memory => return Err(error.into()),
     }
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Fails if `DATABASE_URL` is unreachable. `Target::databases` would silently fall back to the shop's databases, and a
-/// user who meant to see their own outbox would see the shop instead.
-pub(crate) async fn monitored_databases(selector: &PipelineSelector) -> anyhow::Result<Databases> {
-    let databases = selector.all().await?;
-    if databases.is_shop()
-        && let Ok(url) = std::env::var("DATABASE_URL")
-    {
-        operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
-    }
-    Ok(databases)
 }
 
 /// After an error, the known databases stay, and the console reports them as unreachable.

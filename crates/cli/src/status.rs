@@ -1,11 +1,11 @@
-//! `brewctl status`, which prints the console's findings without a running console.
+//! `brewctl status`, which prints everything that needs attention.
 
 use std::process::ExitCode;
 
-use brew_console::internal::{Finding, Report, check_once};
+use operations::status::{Finding, Report, check_once};
 use telemetry::output::{line, note, printable, verdict};
 
-use crate::{console::monitored_databases, outbox::selector::PipelineSelector};
+use crate::outbox::selector::PipelineSelector;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -17,7 +17,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let databases = monitored_databases(&args.selector).await?;
+    let databases = args.selector.monitored().await?;
     let kafka = args.selector.target().kafka_for(&databases)?;
     let advisor = args.selector.advisor().await;
     let report =

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use database::internal::url_from_environment;
+use database::urls::url_from_environment;
 use events::topic::dead_letter;
 use local_dev::{arguments::topic_name, dev::Running, profile::kafka_options};
 use messaging::{Error, KafkaOptions, admin};
@@ -102,7 +102,7 @@ impl Args {
 
         let wanted = TopicNames { events: &events, consumers: &consumers, outboxes: names.outboxes };
         let partitions = self.partitions.map_or(kafka.partitions, usize::from);
-        operations::topics::create_or_explain(kafka, &wanted, partitions, self.replication).await
+        operations::topics::create(kafka, &wanted, partitions, self.replication).await
     }
 }
 

@@ -4,15 +4,18 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use messaging::DeadLetter;
-use operations::{
-    dead_letters::{Queue, position},
-    internal::{Entry, batches},
+use messaging::dead_letter::DeadLetter;
+use operations::dead_letters::{
+    self, Entry, Queue, batches, compaction_objection, order_objection, position, pruning_objection,
 };
 use telemetry::output::{line, note, printable};
 
 use super::selector::QueueSelector;
-use crate::{attribution::Attribution, force::Force, selection::announce_change};
+use crate::{
+    attribution::Attribution,
+    force::Force,
+    selection::{Access, announce_change},
+};
 
 #[derive(Args)]
 pub(crate) struct Decision {
@@ -50,7 +53,8 @@ impl Decision {
     async fn open(&self) -> anyhow::Result<Vec<Selected>> {
         let select =
             |mut queue: Queue| Selected { entries: queue.select(|entry| self.selects(entry)), queue };
-        let mut selected: Vec<_> = self.selector.open().await?.into_iter().map(select).collect();
+        let mut selected: Vec<_> =
+            self.selector.open(Access::Change).await?.into_iter().map(select).collect();
         selected.retain(|one| !one.entries.is_empty());
         for at in &self.at {
             if !selected.iter().flat_map(|one| &one.entries).any(|entry| entry.position() == *at) {
@@ -78,15 +82,15 @@ pub(super) async fn redrive(
 ) -> anyhow::Result<ExitCode> {
     let selected = decision.open().await?;
     for Selected { entries, queue } in &selected {
-        force.check(async { Ok(queue.objection(entries).await?) }).await?;
-        if !out_of_order && let Some(why) = queue.order_objection(entries).await? {
+        force.check(async { Ok(compaction_objection(queue, entries).await?) }).await?;
+        if !out_of_order && let Some(why) = order_objection(queue, entries).await? {
             bail!(
                 "{}; pass --out-of-order if that is harmless, also for the topic's readers without an inbox, which \
                  get a duplicate",
                 printable(&why)
             );
         }
-        if !even_if_pruned && let Some(why) = queue.pruning_objection(entries).await? {
+        if !even_if_pruned && let Some(why) = pruning_objection(queue, entries).await? {
             bail!(
                 "{}; check the data, and then discard the dead letter, or pass --even-if-pruned",
                 printable(&why)
@@ -97,7 +101,7 @@ pub(super) async fn redrive(
         for batch in batches(&entries) {
             let letters = queue.load(batch).await?;
             if !decision.dry_run {
-                queue.redrive(&letters, decision.attribution.decider()).await?;
+                dead_letters::redrive(&mut queue, &letters, decision.attribution.decider()).await?;
             }
             print(&decision, "redrive", &queue.topic, &letters);
         }
@@ -111,7 +115,7 @@ pub(super) async fn discard(decision: Decision) -> anyhow::Result<ExitCode> {
         for batch in batches(&entries) {
             let letters = queue.load(batch).await?;
             if !decision.dry_run {
-                queue.discard(&letters, decision.attribution.decider()).await?;
+                dead_letters::discard(&mut queue, &letters, decision.attribution.decider()).await?;
             }
             print(&decision, "discard", &queue.topic, &letters);
         }

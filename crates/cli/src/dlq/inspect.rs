@@ -5,19 +5,22 @@ use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 use anyhow::{Context, ensure};
 use comfy_table::{ColumnConstraint, ContentArrangement};
 use events::{Place, header};
-use messaging::{DeadLetter, read_from};
+use messaging::{Header, dead_letter::DeadLetter, reader::read_from};
 use operations::{
     Database,
-    dead_letters::{Queue, TIMEOUT, position},
-    internal::{Entry, batches},
+    dead_letters::{Entry, Queue, batches, order_objection, position, pruning_objection},
+    ranges::TIMEOUT,
 };
-use outbox::internal::shell_word;
+use outbox::shell_word;
 use serde_json::json;
 use telemetry::output::{field, line, note, printable, table};
 use tokio::time::timeout;
 
 use super::selector::QueueSelector;
-use crate::{offer::offer, selection::Target};
+use crate::{
+    offer::offer,
+    selection::{Access, Target},
+};
 
 const COLUMNS: [&str; 9] = [
     "dead letter topic",
@@ -64,7 +67,7 @@ pub(crate) struct Show {
 }
 
 pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result<ExitCode> {
-    let mut queues = selector.open().await?;
+    let mut queues = selector.open(Access::Read).await?;
     let mut listed = 0;
     // The JSON array is printed as it is read. An element waits here until it is known whether a comma follows.
     let mut unprinted = "[".to_owned();
@@ -115,8 +118,8 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
 /// the redrive repeats it.
 async fn objections(queue: &Queue, entries: &[Entry]) -> Vec<(&'static str, String)> {
     let (order, pruning) = tokio::join!(
-        timeout(OBJECTIONS_TIMEOUT, queue.order_objection(entries)),
-        timeout(OBJECTIONS_TIMEOUT, queue.pruning_objection(entries))
+        timeout(OBJECTIONS_TIMEOUT, order_objection(queue, entries)),
+        timeout(OBJECTIONS_TIMEOUT, pruning_objection(queue, entries))
     );
 
     let mut found = Vec::new();
@@ -217,7 +220,7 @@ pub(super) async fn show(args: Show) -> anyhow::Result<ExitCode> {
     );
 
     let headers: Vec<(&str, String)> =
-        letter.original_headers().iter().map(|(name, value)| (name.as_str(), text(value))).collect();
+        letter.original_headers().iter().map(Header::pair).map(|(name, value)| (name, text(value))).collect();
     if *json {
         let shown = json!({
             "topic": topic, "at": at, "consumer": letter.consumer, "why": letter.reason, "when": letter.at,

@@ -2,10 +2,14 @@
 
 use std::process::ExitCode;
 
+use operations::dead_letters::{expired_holds, import_successors, release};
 use telemetry::output::{line, note};
 
 use super::selector::QueueSelector;
-use crate::{attribution::Attribution, selection::announce_change};
+use crate::{
+    attribution::Attribution,
+    selection::{Access, announce_change},
+};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -25,12 +29,13 @@ pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> a
     attribution.require_reason(dry_run)?;
     let mut released = 0;
     let mut needs_redrive = false;
-    for queue in selector.open().await?.iter_mut().filter(|queue| queue.waiting_count(&key) > 0) {
+    for queue in selector.open(Access::Change).await?.iter_mut().filter(|queue| queue.waiting_count(&key) > 0)
+    {
         announce_change(&queue.database.url);
-        let expired = queue.expired(&key).await?;
+        let expired = expired_holds(queue, &key).await?;
         for position in &expired {
             if !dry_run {
-                queue.release(position, attribution.decider()).await?;
+                release(queue, position, attribution.decider()).await?;
             }
             let action = if dry_run { "would release" } else { "released" };
             line(format_args!(
@@ -40,7 +45,7 @@ pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> a
         }
 
         if !dry_run && !expired.is_empty() {
-            queue.import_successors(&key, attribution.decider()).await?;
+            import_successors(queue, &key, attribution.decider()).await?;
         }
         needs_redrive |= !queue.is_receiver;
         released += expired.len();

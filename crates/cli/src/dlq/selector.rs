@@ -5,7 +5,7 @@ use clap::Args;
 use operations::dead_letters::{self, Discovery, Filter, Queue};
 use telemetry::output::{note, printable};
 
-use crate::selection::{INBOX_URL, Selector, with_added_services};
+use crate::selection::{Access, Selector, Subject, with_added_services};
 
 /// Selects dead letter topics.
 #[derive(Args)]
@@ -22,8 +22,8 @@ pub(crate) struct QueueSelector {
 
 impl QueueSelector {
     /// Reads the selected dead letter topics. Skips the records that an operator has redriven or discarded.
-    pub(super) async fn open(&self) -> anyhow::Result<Vec<Queue>> {
-        let databases = with_added_services(self.databases.databases(std::env::var(INBOX_URL).ok()).await?)?;
+    pub(super) async fn open(&self, access: Access) -> anyhow::Result<Vec<Queue>> {
+        let databases = with_added_services(self.databases.databases(Subject::Consumer, access).await?)?;
         let kafka = self.databases.target.kafka_for(&databases)?;
         let topics = dead_letters::topics(&kafka).await?;
         let filter = Filter { consumer: self.of.as_deref(), topic: self.topic.as_deref() };
@@ -34,7 +34,7 @@ impl QueueSelector {
             && topics.iter().any(|known| known == topic)
             && dead_letters::discover(&databases, &topics).await.inboxes.is_empty()
         {
-            let Some(owner) = operations::internal::owner(&kafka, topic).await? else {
+            let Some(owner) = dead_letters::owner(&kafka, topic).await? else {
                 note(format_args!(
                     "no record of {topic} names its consumer; if it has dead letters, pass --of"
                 ));
@@ -46,7 +46,7 @@ impl QueueSelector {
         let mut queues = Vec::new();
         for subscription in subscriptions {
             if !databases.is_built_in(&subscription.database) {
-                operations::internal::refuse_foreign_inbox(&subscription, &kafka).await?;
+                dead_letters::refuse_foreign_inbox(&subscription, &kafka).await?;
             }
             let queue = Queue::open(&subscription, &kafka).await?;
             if queue.ignored_records > 0 {

@@ -1,10 +1,11 @@
 //! The hints and the offered repairs that end the output of `brewctl inbox status`.
 
-use operations::internal::{
-    ConsumerStatus, GroupState, SimilarGroup,
+use inbox::{
+    status::ConsumerStatus,
     watches::{Registration, Watch},
 };
-use outbox::internal::shell_word;
+use operations::consumers::{GroupState, SimilarGroup};
+use outbox::shell_word;
 use telemetry::output::{note, printable};
 
 use super::watch::{options_of, repeated};

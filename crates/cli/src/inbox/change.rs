@@ -3,13 +3,16 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
+use inbox::{Session, watches};
 use operations::{
     Database,
     actions::{Action, Outcome},
-    internal::{
-        Control, Session, WaitingSelection, control_consumer, control_in_database, decide_held_keys,
-        decide_waiting, discard_missing, export_waiting, retire_topic, unserved_topics, watches,
+    consumers::{
+        Control, WaitingSelection, control_consumer, control_in_database, decide_waiting, retire_topic,
+        unserved_topics,
     },
+    dead_letters::decide_held_keys,
+    watch::discard_missing,
 };
 use serde_json::json;
 use telemetry::output::{line, note, printable};
@@ -166,23 +169,5 @@ pub(super) async fn retire_one_topic(change: Change, topic: &str) -> anyhow::Res
         retire_topic(&database, &kafka, &name, topic, change.attribution.decider(), change.dry_run).await?;
 
     change.print_for_consumer(&name, &effect);
-    Ok(ExitCode::SUCCESS)
-}
-
-pub(super) async fn export(change: Change) -> anyhow::Result<ExitCode> {
-    let database = change.selector.database_to_change().await?;
-    let name = change.selector.one(&database).await?.name;
-    let kafka = change.selector.kafka(&database)?;
-
-    let exported =
-        export_waiting(&database, &kafka, &name, change.attribution.decider(), change.dry_run).await?;
-
-    if change.json {
-        line(format_args!("{:#}", json!({ "consumer": name, "exported": exported })));
-    } else {
-        change.print(&format!(
-            "{exported} waiting event(s) of {name} become dead letters. After the rollback, run `brewctl dlq redrive`."
-        ));
-    }
     Ok(ExitCode::SUCCESS)
 }

@@ -9,7 +9,7 @@ mod watch;
 
 use std::process::ExitCode;
 
-use operations::{actions::Action, internal::Control};
+use operations::{actions::Action, consumers::Control};
 
 use crate::{selection::Target, selftest::consumer};
 
@@ -47,11 +47,6 @@ pub(crate) enum Command {
         #[command(flatten)]
         change: change::Change,
     },
-    /// Turn a receiver's waiting events into dead letters, before a rollback to a version without them.
-    ///
-    /// That is version 1.2.0. Stop every receiver of the consumer first. The keys stay held until `brewctl dlq`
-    /// resolves the dead letters.
-    Export(change::Change),
     /// Test that a consumer, in any language, applies each event exactly once.
     ///
     /// Starts the command, and sends it duplicates, equal outbox ids from two outboxes and an unreadable record. Then
@@ -84,8 +79,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::AcceptGap(args) => change::control(args, Control::AcceptGap).await,
         Command::Retire { topic: None, change } => change::control(change, Control::Retire).await,
         Command::Retire { topic: Some(topic), change } => change::retire_one_topic(change, &topic).await,
-        Command::Export(args) => change::export(args).await,
-        Command::Selftest { target, args } => consumer::run_with(&args, || target.kafka(false)).await,
+        Command::Selftest { target, args } => consumer::run(&args, &target).await,
         Command::Verify(args) => verify::run(args).await,
     }
 }

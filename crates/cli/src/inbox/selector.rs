@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail, ensure};
+use inbox::status::ConsumerStatus;
 use messaging::KafkaOptions;
 use operations::{
-    Database, Databases, Pool,
-    internal::{ConsumerStatus, active_consumers, consumer_statuses, open_migrated, watches_in},
+    Database, Pool,
+    consumers::{active_consumers, consumer_statuses, open_migrated},
+    watch::watches_in,
 };
 
-use crate::selection::{Selector, announce_change};
+use crate::selection::{Access, Selector, announce_change};
 
 type Statuses = BTreeMap<String, ConsumerStatus>;
 
@@ -29,15 +31,17 @@ pub(super) struct Consumer {
 
 impl ConsumerSelector {
     pub(super) async fn database(&self) -> anyhow::Result<Database> {
-        self.databases.inbox(self.of.as_deref()).await
+        self.databases.inbox(self.of.as_deref(), Access::Read).await
     }
 
     pub(super) async fn database_to_change(&self) -> anyhow::Result<Database> {
-        self.database().await.inspect(|database| announce_change(&database.url))
+        let database = self.databases.inbox(self.of.as_deref(), Access::Change).await?;
+        announce_change(&database.url);
+        Ok(database)
     }
 
     pub(super) fn kafka(&self, database: &Database) -> anyhow::Result<KafkaOptions> {
-        self.databases.target.kafka_for(&Databases::Own(vec![database.clone()]))
+        self.databases.target.kafka_of(database)
     }
 
     /// Returns the consumer that --of names, or else every consumer that has a registration, offsets or waiting events.

@@ -4,14 +4,18 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use comfy_table::ContentArrangement;
+use inbox::{
+    Session,
+    gaps::merge_gaps,
+    status::ConsumerStatus,
+    watches::{self, Registration, Unchecked, Watch},
+};
 use operations::{
     Database, Pool,
+    consumers::{GroupState, describe_pause},
     dead_letters::ExpiredLetters,
-    failures::{Cause, Failure},
-    internal::{
-        ConsumerStatus, GroupState, NO_PROOF_ADVICE, Session, describe_pause, merge_gaps, waiting_failures,
-        watches::{self, Registration, Unchecked, Watch},
-    },
+    failures::{Cause, Failure, waiting_failures},
+    outstanding::NO_PROOF_ADVICE,
 };
 use serde::Serialize;
 use telemetry::output::{field, line, note, printable, table};
@@ -126,12 +130,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let database = args.selector.database().await?;
     let mut pool = Pool::default();
     let mut reports = Vec::new();
-    // Scripts may rely on the entries of the released JSON.
-    let statuses = if args.json {
-        args.selector.all(&database).await?
-    } else {
-        args.selector.all_known(&database).await?
-    };
+    let statuses = args.selector.all_known(&database).await?;
     let client = database.open().await?;
     for (consumer, status) in statuses {
         let failures = waiting_failures(&mut pool, &database, &consumer, args.count as usize).await?;

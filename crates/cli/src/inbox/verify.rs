@@ -8,22 +8,26 @@ use std::{
 
 use anyhow::{Context, ensure};
 use events::Place;
-use messaging::{Group, KafkaOptions, admin};
+use inbox::{
+    Session,
+    gaps::merge_gaps,
+    watches::{self, Watch},
+};
+use messaging::{KafkaOptions, admin, group::Group};
 use operations::{
-    Database, Databases, Pool,
-    dead_letters::{Subscription, TIMEOUT, consumed_topics},
-    internal::{
-        Comparison, Matching, Missing, Session, compare_inbox, consumer_statuses, covering, describe_events,
-        events_with_letters, find_gaps, merge_gaps, take_unjudged,
-        watches::{self, Watch},
-    },
+    Database, Pool,
+    consumers::{consumer_statuses, open_migrated},
+    dead_letters::{Subscription, consumed_topics},
+    ranges::{TIMEOUT, covering},
     timestamp,
+    verify::{Comparison, Matching, Missing, compare_inbox, describe_events, find_gaps, take_unjudged},
+    watch::events_with_letters,
 };
 use telemetry::output::{line, printable};
 
 use crate::{
     offer::offer,
-    selection::{Selector, announce_change},
+    selection::{Access, Selector, announce_change},
 };
 
 const DEFAULT_AGE: Duration = Duration::from_hours(14 * 24);
@@ -86,9 +90,10 @@ impl Args {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let database = args.databases.inbox(Some(&args.of)).await?;
-    let kafka = args.databases.target.kafka_for(&Databases::Own(vec![database.clone()]))?;
-    let client = database.open().await?;
+    let access = if args.rewind { Access::Change } else { Access::Read };
+    let database = args.databases.inbox(Some(&args.of), access).await?;
+    let kafka = args.databases.target.kafka_of(&database)?;
+    let client = open_migrated(&database).await?;
     let session = Session::new(&client, &args.of);
     let watch = watches::find(session).await?;
     let name =

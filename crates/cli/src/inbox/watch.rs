@@ -5,17 +5,15 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use events::header;
+use inbox::watches::Registration;
 use local_dev::arguments::topic_name;
-use operations::{
-    Databases,
-    internal::{EmptyInbox, register_watch, watches::Registration},
-};
-use outbox::internal::shell_word;
+use operations::watch::{EmptyInbox, register_watch};
+use outbox::shell_word;
 use telemetry::output::{line, note, printable};
 
 use crate::{
     attribution::Attribution,
-    selection::{Selector, announce_change},
+    selection::{Access, Selector, announce_change},
 };
 
 const DEFAULT_DELAY: &str = "1m";
@@ -60,9 +58,9 @@ pub(super) async fn run(mut args: Args) -> anyhow::Result<ExitCode> {
         args.ignore_topic.iter().all(|topic| !args.topic.contains(topic)),
         "--topic and --ignore-topic name the same topic"
     );
-    let database = args.databases.inbox(Some(&args.of)).await?;
+    let database = args.databases.inbox(Some(&args.of), Access::Change).await?;
     announce_change(&database.url);
-    let kafka = args.databases.target.kafka_for(&Databases::Own(vec![database.clone()]))?;
+    let kafka = args.databases.target.kafka_of(&database)?;
 
     args.topic.sort();
     args.topic.dedup();

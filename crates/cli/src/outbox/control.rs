@@ -4,11 +4,11 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use outbox::internal::connector::{self, Acceptance, Skip};
+use outbox::connector::{self, Acceptance, Skip};
 use telemetry::output::{line, note, printable};
 
 use super::selector::OutboxSelector;
-use crate::{attribution::Attribution, selection::announce_change};
+use crate::attribution::Attribution;
 
 /// A suspended command keeps a lock that publishers need for at most this long.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ pub(crate) struct Change {
 
 pub(super) async fn pause(paused: bool, change: &Change) -> anyhow::Result<ExitCode> {
     let mut client = change.selector.open_to_change().await?;
-    let changed = ::outbox::pause(&mut client, paused, change.attribution.decider()).await?;
+    let changed = outbox::admin::pause(&mut client, paused, change.attribution.decider()).await?;
     let state = if paused { "paused" } else { "publishing" };
     line(format_args!("{state}{}", if changed { "" } else { " (unchanged)" }));
     Ok(ExitCode::SUCCESS)
@@ -55,10 +55,9 @@ pub(super) async fn accept_gap(args: &AcceptGap) -> anyhow::Result<ExitCode> {
         _ => Skip::Nothing,
     };
 
-    let database = selector.one().await?;
-    announce_change(&database.url);
-    let mut client = database.open().await?;
-    ::outbox::internal::limit_silence(&client, MAX_SILENCE).await?;
+    let database = selector.one_to_change().await?;
+    let mut client = database.open_outbox().await?;
+    outbox::connection::limit_silence(&client, MAX_SILENCE).await?;
     let acceptance = Acceptance { skip, tables: &args.tables, decider: attribution.decider() };
     let gaps = connector::accept_gap(&mut client, &database.url, acceptance).await?;
 
@@ -80,27 +79,30 @@ pub(crate) enum ModeArg {
 
 pub(super) async fn mode(requested: Option<ModeArg>, change: &Change) -> anyhow::Result<ExitCode> {
     let Some(requested) = requested else {
-        line(::outbox::mode(&change.selector.open().await?).await?.as_str());
+        line(outbox::cdc::mode(&change.selector.open().await?).await?.as_str());
         return Ok(ExitCode::SUCCESS);
     };
     let mut client = change.selector.open_to_change().await?;
     let mode = match requested {
-        ModeArg::Polling => ::outbox::Mode::Polling,
-        ModeArg::Cdc => ::outbox::Mode::Cdc,
+        ModeArg::Polling => outbox::cdc::Mode::Polling,
+        ModeArg::Cdc => outbox::cdc::Mode::Cdc,
     };
-    if mode == ::outbox::Mode::Cdc {
-        ::outbox::internal::limit_silence(&client, MAX_SILENCE).await?;
+    if mode == outbox::cdc::Mode::Cdc {
+        outbox::connection::limit_silence(&client, MAX_SILENCE).await?;
         note("CDC can start once the currently open transactions have finished; publishing continues");
     }
-    let changed = ::outbox::set_mode(&mut client, mode, change.attribution.decider()).await?;
+    let changed = outbox::cdc::set_mode(&mut client, mode, change.attribution.decider()).await?;
     line(format_args!("{}{}", mode.as_str(), if changed { "" } else { " (unchanged)" }));
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn rename(name: &str, change: &Change) -> anyhow::Result<ExitCode> {
-    let previous =
-        ::outbox::rename(&mut change.selector.open_to_change().await?, name, change.attribution.decider())
-            .await?;
+    let previous = outbox::admin::rename(
+        &mut change.selector.open_to_change().await?,
+        name,
+        change.attribution.decider(),
+    )
+    .await?;
     if previous == name {
         line(format_args!("{name} (unchanged)"));
     } else {
@@ -111,16 +113,18 @@ pub(super) async fn rename(name: &str, change: &Change) -> anyhow::Result<ExitCo
 }
 
 pub(super) async fn enable_binary(change: &Change) -> anyhow::Result<ExitCode> {
-    let changed =
-        ::outbox::enable_binary(&mut change.selector.open_to_change().await?, change.attribution.decider())
-            .await?;
+    let changed = outbox::admin::enable_binary(
+        &mut change.selector.open_to_change().await?,
+        change.attribution.decider(),
+    )
+    .await?;
     line(if changed { "binary payloads are now enabled" } else { "binary payloads were already enabled" });
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn prune_adopted(change: &Change) -> anyhow::Result<ExitCode> {
     change.attribution.require_reason(false)?;
-    let changed = ::outbox::adopt::allow_pruning(
+    let changed = outbox::install::adopt::allow_pruning(
         &mut change.selector.open_to_change().await?,
         change.attribution.decider(),
     )

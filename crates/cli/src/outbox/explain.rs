@@ -1,4 +1,4 @@
-//! `brewctl outbox explain`, which shows a row's state and what keeps it from being published.
+//! `brewctl outbox explain`, which shows a row's state and why it is not published.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use telemetry::output::{field, line};
 use super::selector::OutboxSelector;
 
 pub(super) async fn run(selector: &OutboxSelector, outbox_id: i64, json: bool) -> anyhow::Result<ExitCode> {
-    let Some(found) = ::outbox::explain(&mut selector.open().await?, outbox_id).await? else {
+    let Some(found) = outbox::admin::explain(&mut selector.open().await?, outbox_id).await? else {
         bail!("outbox row {outbox_id} not found; published rows are pruned after the retention period");
     };
     let advice = found.advice(&selector.option());

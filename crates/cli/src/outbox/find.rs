@@ -6,8 +6,9 @@ use anyhow::{Context, ensure};
 use operations::{
     Databases,
     actions::Kind,
+    consumers::EventState,
     find::{DEFAULT_DEPTH, Event, Search, find},
-    internal::{EventState, open_calls},
+    shop::open_calls,
 };
 use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep};
@@ -56,7 +57,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         note(format_args!("found {} event(s)", search.events.len()));
         // A consumer's offsets reveal it, and a new topic has none before its first record.
         let is_any_published = search.events.iter().any(|event| event.state == "published");
-        if is_any_published && search.events.iter().all(|event| event.verdicts.is_empty()) {
+        if is_any_published && search.events.iter().all(|event| event.results.is_empty()) {
             note("no consumer is known; name a consumer's database with --inbox-url");
         }
         search.searched.iter().for_each(|range| note(format_args!("searched {range}")));

@@ -1,10 +1,9 @@
 //! Finds out why an outbox is not being published, for `brewctl outbox status`.
 
-use operations::{Database, internal::Advisor};
+use operations::{Database, advice::Advisor};
 use outbox::{
-    Gauges,
-    internal::{pause_reason, recent_kafka_problem, waiting_topics},
-    shared::observe_replicas,
+    admin::{Gauges, pause_reason, recent_kafka_problem, waiting_topics},
+    replicas::observe_replicas,
 };
 use telemetry::output::{line, printable};
 use tokio_postgres::Client;
@@ -54,7 +53,7 @@ impl Hindrance {
                 let cause = format!("row {id} is pending, although a publisher is running");
                 found(cause, "see what holds that row", &format!("outbox explain {id}"))
             }
-            _ if gauges.parked > 0 || !waiting_topics(client).await?.is_empty() => {
+            _ if gauges.parked > 0 || !waiting_topics(client, |_| false).await?.is_empty() => {
                 found("some rows have failed".to_owned(), "see why", "outbox parked")
             }
             _ => Ok(None),

@@ -58,18 +58,24 @@ pub(crate) struct Args {
 
 impl Filter {
     fn query(&self, limit: Option<usize>) -> Query {
-        let mut query = Query::default();
-        [query.state, query.topic, query.event_type, query.aggregate] =
-            [&self.state, &self.topic, &self.event_type, &self.aggregate]
-                .map(|value| value.clone().unwrap_or_default());
-        query.limit = limit;
-        query
+        Query {
+            state: self.state.clone().unwrap_or_default(),
+            topic: self.topic.clone().unwrap_or_default(),
+            event_type: self.event_type.clone().unwrap_or_default(),
+            aggregate: self.aggregate.clone().unwrap_or_default(),
+            limit,
+            ..Query::default()
+        }
     }
 }
 
 pub(super) async fn run(Args { filter, since, until, limit, cursor }: Args) -> anyhow::Result<ExitCode> {
-    let mut query = filter.query(limit);
-    [query.since, query.until, query.cursor] = [since, until, cursor].map(Option::unwrap_or_default);
+    let query = Query {
+        since: since.unwrap_or_default(),
+        until: until.unwrap_or_default(),
+        cursor: cursor.unwrap_or_default(),
+        ..filter.query(limit)
+    };
     let page = list(&mut Pool::default(), &filter.selector.all().await?, &query).await?;
     if filter.json {
         line(serde_json::to_string_pretty(&page)?);

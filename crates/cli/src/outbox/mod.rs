@@ -17,6 +17,7 @@ mod wait;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use outbox::admin::Action;
 
 use crate::{force::Force, selftest};
 use selector::OutboxSelector;
@@ -146,7 +147,6 @@ pub(crate) enum Command {
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    use ::outbox::Action;
     match command {
         Command::Status { selector, count, json } => status::run(&selector, count, json).await,
         Command::List(args) => list::run(args).await,

@@ -2,18 +2,21 @@
 
 use std::process::ExitCode;
 
-use ::outbox::{Action, Parked, RowSelector, internal::shell_word};
 use anyhow::Context;
 use clap::Args;
 use comfy_table::ContentArrangement;
-use events::internal::SendFailure;
-use operations::internal::reroute_objection;
+use messaging::send_failure::SendFailure;
+use operations::compaction::reroute_objection;
+use outbox::{
+    admin::{Action, Parked, RowSelector, Selection},
+    shell_word,
+};
 use serde_json::json;
 use telemetry::output::{line, note, printable, table};
 use tokio_postgres::Client;
 
 use super::selector::OutboxSelector;
-use crate::{attribution::Attribution, force::Force, offer::offer};
+use crate::{attribution::Attribution, force::Force, offer::offer, selection::Access};
 
 /// The maximum number of rows that `brewctl outbox parked` lists. `--all` also reads the ids in pages of this size.
 const LIMIT: i64 = 1000;
@@ -39,7 +42,7 @@ pub(crate) struct Decision {
 }
 
 pub(super) async fn list(selector: &OutboxSelector, json: bool) -> anyhow::Result<ExitCode> {
-    let found = ::outbox::parked(&selector.open().await?, i64::MIN, LIMIT).await?;
+    let found = outbox::admin::parked(&selector.open().await?, i64::MIN, LIMIT).await?;
     if found.len() as i64 == LIMIT {
         note(format_args!("showing the first {LIMIT} rows; there may be more"));
     }
@@ -70,7 +73,7 @@ pub(super) async fn list(selector: &OutboxSelector, json: bool) -> anyhow::Resul
     }
     line(table);
 
-    let options = selector.databases.advisor().await.for_outbox(&selector.one().await?);
+    let options = selector.databases.advisor().await.for_outbox(&selector.one(Access::Read).await?);
     offer("check the topics and their settings", &format!("brewctl doctor{options}"));
     offer_other_topic(selector, &found);
     if found.iter().any(|row| row.parked) {
@@ -122,8 +125,8 @@ pub(super) async fn decide(
     let mut client = decision.selector.open_to_change().await?;
     let rows = selected_rows(&client, action, &decision).await?;
     if let Some(force) = force {
-        let mut selection = ::outbox::Selection::default();
-        selection.ids = Some(rows.iter().map(|row| row.id).collect());
+        let selection =
+            Selection { ids: Some(rows.iter().map(|row| row.id).collect()), ..Selection::default() };
         force.check(decision.selector.objection(&client, &selection)).await?;
     }
 
@@ -131,7 +134,7 @@ pub(super) async fn decide(
     for selected in rows {
         match decide_one(&mut client, action, selected, &decision).await {
             // The row was published after `--all` or `--key` selected it, so skip it.
-            Err(::outbox::Error::NotParked(_)) if decision.outbox_id.is_empty() => {}
+            Err(outbox::Error::NotParked(_)) if decision.outbox_id.is_empty() => {}
             decided => {
                 let row =
                     decided.with_context(|| format!("failed to {} row {}", action.as_str(), selected.id))?;
@@ -158,7 +161,7 @@ pub(super) async fn reroute(decision: Decision, topic: &str, force: Force) -> an
         .await?;
     for selected in rows {
         let row =
-            ::outbox::internal::reroute(&mut client, topic, selected, attribution.decider(), dry_run).await?;
+            outbox::admin::reroute(&mut client, topic, selected, attribution.decider(), dry_run).await?;
         let would = if dry_run { "would " } else { "" };
         line(printable(&format!("{would}redrive row {} of {} to {topic}", row.outbox_id, row.aggregate_id)));
     }
@@ -172,7 +175,7 @@ async fn selected_rows(
     client: &Client,
     action: Action,
     decision: &Decision,
-) -> Result<Vec<RowSelector>, ::outbox::Error> {
+) -> Result<Vec<RowSelector>, outbox::Error> {
     if !decision.outbox_id.is_empty() {
         return Ok(decision.outbox_id.iter().copied().map(RowSelector::from).collect());
     }
@@ -182,7 +185,7 @@ async fn selected_rows(
     let mut rows = Vec::new();
     let mut after = i64::MIN;
     loop {
-        let found = ::outbox::parked(client, after, LIMIT).await?;
+        let found = outbox::admin::parked(client, after, LIMIT).await?;
         let Some(last) = found.last() else { break };
         after = last.outbox_id;
         rows.extend(found.iter().filter(is_selected).filter(applies).map(RowSelector::from));
@@ -199,9 +202,9 @@ async fn decide_one(
     action: Action,
     selected: RowSelector,
     decision: &Decision,
-) -> Result<Parked, ::outbox::Error> {
+) -> Result<Parked, outbox::Error> {
     let decider = decision.attribution.decider();
-    let row = ::outbox::decide(client, action, selected, decider, decision.dry_run).await?;
+    let row = outbox::admin::decide(client, action, selected, decider, decision.dry_run).await?;
     line(format_args!(
         "{}{} row {} of {}, {} row(s) behind it",
         if decision.dry_run { "would " } else { "" },

@@ -4,8 +4,11 @@ use std::{process::ExitCode, time::SystemTime};
 
 use clap::ArgGroup;
 use operations::timestamp;
-use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
-use telemetry::output::line;
+use outbox::{
+    admin::Selection,
+    connector::{NO_STORED_ROWS, is_spill},
+};
+use telemetry::output::{line, note};
 
 use super::selector::OutboxSelector;
 use crate::{attribution::Attribution, force::Force};
@@ -44,19 +47,22 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some((since, until)) = args.since.zip(args.until) {
         anyhow::ensure!(since < until, "--since must be earlier than --until");
     }
-    let mut selection = ::outbox::Selection::default();
-    selection.topic = args.topic;
-    selection.aggregate_id = args.aggregate;
-    selection.ids = args.id;
-    selection.since = args.since;
-    selection.until = args.until;
+    let selection = Selection {
+        topic: args.topic,
+        aggregate_id: args.aggregate,
+        ids: args.id,
+        since: args.since,
+        until: args.until,
+    };
+
     let mut client = args.selector.open_to_change().await?;
     if is_spill(&client).await? {
-        telemetry::output::note(NO_STORED_ROWS);
+        note(NO_STORED_ROWS);
     }
-    ::outbox::require_unambiguous_ids(&client, &selection).await?;
+    outbox::admin::require_unambiguous_ids(&client, &selection).await?;
     args.force.check(args.selector.objection(&client, &selection)).await?;
-    let rows = ::outbox::republish(&mut client, &selection, args.attribution.decider(), args.dry_run).await?;
+    let rows =
+        outbox::admin::republish(&mut client, &selection, args.attribution.decider(), args.dry_run).await?;
     line(format_args!("{} {rows} row(s)", if args.dry_run { "would republish" } else { "republishing" }));
     Ok(ExitCode::SUCCESS)
 }

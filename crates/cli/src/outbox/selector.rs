@@ -1,20 +1,22 @@
 //! The options that select outboxes.
 
+use anyhow::Context;
 use clap::Args;
 use messaging::KafkaOptions;
 use operations::{
     Database, Databases,
-    internal::{Advisor, url_word},
+    advice::{Advisor, url_word},
+    compaction,
 };
 use outbox::{
-    Selection,
-    internal::{shell_word, superseded_topics},
+    admin::{Selection, superseded_topics},
+    shell_word,
 };
 use tokio_postgres::Client;
 
 use super::names;
 use crate::selection::{
-    INBOX_URL, OUTBOX_URL, Selector, Target, announce_change, require_among, with_added_services,
+    Access, INBOX_URL, Selector, Subject, Target, announce_change, require_among, with_added_services,
     with_inboxes,
 };
 
@@ -51,6 +53,18 @@ impl PipelineSelector {
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         with_inboxes(with_added_services(self.outboxes.all().await?)?, &self.inbox_url)
     }
+
+    /// Like [`Self::all`], but fails if `DATABASE_URL` is unreachable. That method then assumes the shop, so a user who
+    /// meant to see their own outbox would see the shop instead.
+    pub(crate) async fn monitored(&self) -> anyhow::Result<Databases> {
+        let databases = self.all().await?;
+        if databases.is_shop()
+            && let Ok(url) = std::env::var("DATABASE_URL")
+        {
+            operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
+        }
+        Ok(databases)
+    }
 }
 
 impl OutboxSelector {
@@ -59,9 +73,13 @@ impl OutboxSelector {
         let mut options = self.databases.target.advisor().shared();
         let name = self.of.as_ref().or(self.databases.source.as_ref());
         options.extend(name.map(|name| format!(" --of {}", shell_word(name))));
-        let database = self.url().and_then(|url| Database::at(&url).ok());
+        let database = self.advised_url().and_then(|url| Database::at(&url).ok());
         options.extend(database.map(|database| format!(" --url {}", url_word(&database))));
         options.trim_start().to_owned()
+    }
+
+    fn advised_url(&self) -> Option<String> {
+        self.databases.advised_url(Subject::Outbox).filter(|_| self.of.is_none())
     }
 
     /// Returns `brewctl outbox SUBCOMMAND` for this outbox.
@@ -69,72 +87,47 @@ impl OutboxSelector {
         format!("brewctl outbox {subcommand} {}", self.option()).trim_end().to_owned()
     }
 
-    /// `--of` and `--config` select an outbox by its name, and take precedence over a URL.
-    fn is_named(&self) -> bool {
-        self.of.is_some() || self.databases.target.config.is_some()
+    /// Returns the outboxes among which `--of` selects.
+    async fn known(&self, access: Access) -> anyhow::Result<Databases> {
+        if self.of.is_some() && self.databases.source.is_none() {
+            return self.databases.named_databases(access).await;
+        }
+        self.databases.databases(Subject::Outbox, access).await
     }
 
-    fn url(&self) -> Option<String> {
-        let url = self.databases.url.clone().or_else(|| std::env::var(OUTBOX_URL).ok());
-        url.filter(|_| !self.is_named() && self.databases.source.is_none())
-    }
+    pub(super) async fn one(&self, access: Access) -> anyhow::Result<Database> {
+        let known = self.known(access).await?;
+        let Some(name) = &self.of else {
+            let option = if self.advised_url().is_some() { "?schema= in --url" } else { "--of" };
+            return Ok(known.select(None, option)?);
+        };
 
-    fn refuse_other_url(&self, selected: &[Database]) -> anyhow::Result<()> {
-        let Some(url) = self.databases.url.as_ref().filter(|_| self.is_named()) else { return Ok(()) };
-        let urls = Vec::from_iter(selected.iter().map(|database| database.url.as_str()));
-        require_among(url, &urls, if self.of.is_some() { "--url and --of" } else { "--url and --config" })
-    }
-
-    pub(super) async fn one(&self) -> anyhow::Result<Database> {
-        let option = if self.url().is_some() { "?schema= in --url" } else { "--of" };
-        let known = self.known().await?;
-        let mut selected = known.select(self.of.as_deref(), option);
+        let mut selected = known.select(Some(name), "--of");
         if selected.is_err()
-            && let (Some(name), Databases::Own(all)) = (&self.of, &known)
-            && let Some(found) = names::find(all, name, self.databases.target.uses_default_source()?).await
+            && let Databases::Own(all) = &known
+            && let Some(found) =
+                names::find(all, name, !self.databases.target.settings()?.has_sources()).await
         {
             selected = Ok(found.clone());
         }
 
         let selected = selected?;
-        self.refuse_other_url(std::slice::from_ref(&selected))?;
+        if let Some(url) = &self.databases.url {
+            require_among(url, &[&selected.url], "--url and --of")?;
+        }
         Ok(selected)
     }
 
-    /// Returns the outbox that `--of` selects. Without `--of`, returns the outboxes at `--url`. Without either option,
-    /// returns every known outbox.
+    /// Returns the outbox that `--of` names, or else all selected outboxes.
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         match self.of {
-            Some(_) => Ok(Databases::Own(vec![self.one().await?])),
-            None => self.known().await,
+            Some(_) => Ok(Databases::Own(vec![self.one(Access::Read).await?])),
+            None => self.known(Access::Read).await,
         }
-    }
-
-    async fn known(&self) -> anyhow::Result<Databases> {
-        if self.databases.url.is_none() || !self.is_named() {
-            return self.databases.databases(self.url()).await;
-        }
-
-        let known = self.databases.target.databases().await?;
-        self.refuse_other_url(known.all())?;
-        Ok(known)
-    }
-
-    /// Returns the outboxes that `brewctl outbox status` shows. Unlike [`Self::all`], it uses `BREW_OUTBOX_URL` only if
-    /// no other outbox is known. The reason is that scripts written for Brew's first release expect `status` to ignore
-    /// this variable.
-    pub(super) async fn all_for_status(&self) -> anyhow::Result<Databases> {
-        if self.url().is_some()
-            && self.databases.url.is_none()
-            && let Ok(Some(known)) = self.databases.target.explicit_databases().await
-        {
-            return Ok(known);
-        }
-        self.all().await
     }
 
     pub(super) async fn kafka(&self) -> anyhow::Result<KafkaOptions> {
-        self.databases.target.kafka_for(&self.known().await?)
+        self.databases.target.kafka_for(&self.known(Access::Read).await?)
     }
 
     /// Returns why the selected rows must not be sent again.
@@ -145,17 +138,19 @@ impl OutboxSelector {
     ) -> anyhow::Result<Option<String>> {
         match superseded_topics(client, selection).await?.as_slice() {
             [] => Ok(None),
-            topics => Ok(operations::internal::objection(&self.kafka().await?, topics).await),
+            topics => Ok(compaction::objection(&self.kafka().await?, topics).await),
         }
     }
 
     pub(super) async fn open(&self) -> anyhow::Result<Client> {
-        Ok(self.one().await?.open().await?)
+        Ok(self.one(Access::Read).await?.open_outbox().await?)
+    }
+
+    pub(super) async fn one_to_change(&self) -> anyhow::Result<Database> {
+        self.one(Access::Change).await.inspect(|database| announce_change(&database.url))
     }
 
     pub(super) async fn open_to_change(&self) -> anyhow::Result<Client> {
-        let database = self.one().await?;
-        announce_change(&database.url);
-        Ok(database.open().await?)
+        Ok(self.one_to_change().await?.open_outbox().await?)
     }
 }

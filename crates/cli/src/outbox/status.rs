@@ -7,11 +7,12 @@ use anyhow::ensure;
 use futures::{StreamExt, stream};
 use operations::{
     Database,
-    status::{OutboxStatus, status},
+    outbox_status::{OutboxStatus, status},
 };
 use outbox::{
-    bridge,
-    internal::{connector, lingering_writer, recent_overdue, retained},
+    admin::{lingering_writer, retained},
+    bridge, connector,
+    maintenance::recent_overdue,
 };
 use serde_json::json;
 use telemetry::output::{align_numbers, line, note, printable, table};
@@ -37,7 +38,7 @@ struct Details {
 /// Prints the status of every outbox that can be read. If any outbox cannot be read, returns an error after printing
 /// the others.
 pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> anyhow::Result<ExitCode> {
-    let databases = selector.all_for_status().await?;
+    let databases = selector.all().await?;
     let reads = stream::iter(databases.all()).map(|database| read(database, count));
     let (mut found, mut failures) = (Vec::new(), Vec::new());
     for result in reads.buffered(CONCURRENT_READS).collect::<Vec<_>>().await {
@@ -84,7 +85,7 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
 /// Returns `None` for a database that has only an inbox.
 async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(OutboxStatus, Details)>> {
     let mut client = database.open().await?;
-    if outbox::is_inbox_only(&client).await? {
+    if outbox::install::is_inbox_only(&client).await? {
         note(format_args!("{} has an inbox, but no outbox", database.name));
         return Ok(None);
     }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use operations::timestamp;
-use outbox::internal::timers::{self, Timer};
+use outbox::timers::{self, Timer};
 use serde_json::{Value, json};
 use telemetry::output::{line, note, printable, table};
 

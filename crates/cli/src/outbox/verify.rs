@@ -73,8 +73,7 @@ async fn check(args: &Args) -> anyhow::Result<Report> {
     if let Some((since, until)) = args.since.zip(args.until) {
         anyhow::ensure!(since < until, "--since must be earlier than --until");
     }
-    let mut window = Window::default();
-    (window.topic, window.since, window.until) = (args.topic.clone(), args.since, args.until);
+    let window = Window { topic: args.topic.clone(), since: args.since, until: args.until };
     Ok(verify(&mut args.selector.open().await?, &args.selector.kafka().await?, &window).await?)
 }
 

@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
 use database::ConnectionString;
-use operations::internal::Outstanding;
+use operations::outstanding::Outstanding;
 use outbox::shared::{Schemas, matching_schemas, outbox_outside_search_path};
 use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep, timeout};
@@ -54,7 +54,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// A comparison that fails only causes a warning, because earlier releases needed no access to the records.
+/// A comparison that fails only causes a warning, because a test's Kafka login may lack access to the records.
 async fn report_success(outstanding: &mut Outstanding<'_>) {
     let compare = async { anyhow::Ok(timeout(CHECK_TIMEOUT, outstanding.warnings()).await??) };
     let warnings =

@@ -1,4 +1,4 @@
-//! Selects the databases and the Kafka brokers of a command.
+//! Selects the databases and the Kafka brokers of a command. [`rule`] has the order of the options and variables.
 
 mod rule;
 mod selector;
@@ -7,7 +7,9 @@ mod shop;
 mod target;
 mod urls;
 
-pub(crate) use rule::{INBOX_URL, OUTBOX_URL, refuse_fallback};
-pub(crate) use selector::{Selector, announce_change, with_added_services, with_inboxes};
+pub(crate) use rule::{Access, Choice, INBOX_URL, Subject, refuse_fallback};
+pub(crate) use selector::{Selector, announce_change, with_inboxes};
+pub(crate) use settings::Settings;
+pub(crate) use shop::{is_maintenance_database, with_added_services};
 pub(crate) use target::Target;
 pub(crate) use urls::require_among;

@@ -3,7 +3,7 @@
 //! The checks insert and delete rows, so they are meant for a development database. [`consumer`] checks a consumer.
 
 mod check;
-pub mod consumer;
+pub(crate) mod consumer;
 mod database;
 mod writer;
 
@@ -14,7 +14,7 @@ use telemetry::output::note;
 use check::{Check, show};
 
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// URL of the outbox's database (postgres://user:password@host:port/name).
     #[arg(long, env = "BREW_OUTBOX_URL", hide_env_values = true)]
     url: String,
@@ -31,7 +31,7 @@ pub struct Args {
 }
 
 /// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
-pub async fn run(args: &Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut checks = database::check(&args.url).await?;
     let outbox_is_valid = checks.iter().all(Check::passed);
     match args.writer.split_first() {

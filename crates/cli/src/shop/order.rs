@@ -96,7 +96,7 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
             let customer = customer.unwrap_or_else(|| if is_implied { "" } else { "me" }.to_owned());
             let idempotency_key = key.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
             let lines = lines.iter().map(|text| order_line(text)).collect::<anyhow::Result<_>>()?;
-            let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
+            let request = PlaceOrderRequest::new(customer, lines, idempotency_key, token);
             let placed = match client.place_order(request.clone()).await {
                 // The first request left `customer` empty, so that order-service would take it from the bearer token.
                 // If the token belongs to an operator, it names no customer, and order-service rejects the request.

@@ -1,4 +1,4 @@
-//! `brewctl reconcile`, which reports what was recovered and what was lost after a database restore.
+//! `brewctl reconcile`, which reports the recovered and the lost data after a database restore.
 
 use std::{
     process::ExitCode,

@@ -3,13 +3,13 @@
 use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, anyhow};
-use events::{Place, header, internal::RawRecord};
-use handler_protocol::{batch, is_rejection, single};
-use messaging::internal::Verbatim;
+use events::{Place, header};
+use inbox_receiver::protocol::{batch, is_rejection, single};
+use messaging::Received;
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, header::CONTENT_TYPE, redirect::Policy};
 use telemetry::{
-    internal::{excerpt, read_limited},
     output::{note, printable},
+    response_body::{excerpt, read_limited},
 };
 use tokio::{
     sync::watch,
@@ -147,7 +147,7 @@ impl Handler {
 
     fn request(&self, events: &[Event]) -> anyhow::Result<RequestBuilder> {
         let request = self.client.post(self.url.clone());
-        let envelope = |record: &Verbatim| {
+        let envelope = |record: &Received| {
             inbox::envelope_by_event_id(header::EVENT_ID, |name| record.header(name), record.aggregate())
         };
 
@@ -156,7 +156,7 @@ impl Handler {
         {
             let record = self.record(event, KEY);
             let headers = single::headers(&record, &envelope(&record)?);
-            return Ok(request.headers(headers).body(record.received.payload));
+            return Ok(request.headers(headers).body(record.payload));
         }
 
         let mut body = Vec::new();
@@ -169,17 +169,12 @@ impl Handler {
     }
 
     /// Returns the record that the receiver would read for `event`.
-    fn record(&self, event: &Event, key: &str) -> Verbatim {
+    fn record(&self, event: &Event, key: &str) -> Received {
         let headers = event.headers(key, &self.payload);
         let payload = event.payload(&self.payload);
 
         let place = Place { topic: KEY.to_owned(), partition: 0, offset: event.outbox_id };
-        let raw = RawRecord {
-            key: Some(key.as_bytes()),
-            value: Some(&payload),
-            header_names: headers.iter().map(|(name, _)| name.as_bytes()).collect(),
-            header_values: headers.iter().map(|(_, value)| Some(value.as_bytes())).collect(),
-        };
-        Verbatim::from_raw(place, raw)
+        let headers = headers.iter().map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+        Received::new(place, Some(key.as_bytes()), Some(&payload), headers)
     }
 }

@@ -18,13 +18,13 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use local_dev::{interrupt::Interrupt, spring::spring_variables};
-use messaging::KafkaOptions;
 use telemetry::output::note;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use super::check::{Check, show};
+use crate::selection::Target;
 use handler::Handler;
 use program::{Program, STEP_TIMEOUT};
 use records::{Event, Topic};
@@ -51,7 +51,7 @@ const WRONG_TRANSACTION: &str =
 
 /// The arguments of `brewctl inbox selftest`.
 #[derive(clap::Args)]
-pub struct Args {
+pub(crate) struct Args {
     /// The consumer's own URL of its database, without Brew's ?schema=. The command gets it in DATABASE_URL.
     #[arg(long, env = "DATABASE_URL", hide_env_values = true)]
     url: String,
@@ -85,16 +85,7 @@ pub struct Args {
 }
 
 /// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
-pub async fn run(args: &Args, kafka: &KafkaOptions) -> anyhow::Result<ExitCode> {
-    run_with(args, || Ok(kafka.clone())).await
-}
-
-/// Calls `kafka` only if the consumer has its own Kafka client.
-#[doc(hidden)]
-pub async fn run_with(
-    args: &Args,
-    kafka: impl FnOnce() -> anyhow::Result<KafkaOptions>,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: &Args, target: &Target) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(args.payload.contains("{id}"), "--payload must contain {{id}}");
     let interrupt = Interrupt::listen()?;
     let client = operations::connect(&args.url).await.context("failed to connect to --url")?;
@@ -122,7 +113,7 @@ pub async fn run_with(
             error = handler.post_all() => return Err(error),
         }
     } else {
-        let kafka = kafka()?;
+        let kafka = target.kafka(false)?;
         let topic =
             Topic::create(&kafka, args.topic.as_deref().unwrap_or(&new_name), consumer, &args.payload)
                 .await?;

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use events::{header, topic};
-use messaging::{DeadLetter, Headers, KafkaOptions, Producer, Record, admin};
+use messaging::{Headers, KafkaOptions, Record, admin, dead_letter::DeadLetter, producer::Producer};
 use operations::{timestamp, topics::TopicNames};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -94,7 +94,7 @@ impl Topic {
         );
         let partitions = admin::topics(kafka, TIMEOUT).await?.get(name).copied().unwrap_or(1);
         let names = TopicNames { events: &[name], consumers: &[(name, consumer)], outboxes: &[] };
-        operations::topics::create_or_explain(kafka, &names, partitions, None).await?;
+        operations::topics::create(kafka, &names, partitions, None).await?;
         Ok(Self { name: name.to_owned(), dead_letters, kafka: kafka.clone(), payload: payload.to_owned() })
     }
 
@@ -107,7 +107,7 @@ impl Topic {
         let records = events.iter().zip(&payloads).map(|(event, payload)| {
             let pairs = event.headers(KEY, &self.payload).into_iter();
             let headers = pairs.fold(Headers::default(), |headers, (name, value)| headers.with(name, value));
-            Record { topic: &self.name, key: KEY.as_bytes(), payload, headers }
+            Record::new(&self.name, KEY.as_bytes(), payload, headers)
         });
         let mut producer = Producer::connect(&self.kafka, "brew-selftest", TIMEOUT).await?;
         let outcome = producer.send(records.collect(), Instant::now() + TIMEOUT).await;
@@ -117,13 +117,14 @@ impl Topic {
 
     pub(super) async fn has_dead_letter(&self, event: &Event) -> anyhow::Result<bool> {
         let payload = event.payload(&self.payload);
-        let records = messaging::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?;
+        let records = messaging::reader::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?;
         Ok(records.into_iter().filter_map(DeadLetter::read).any(|letter| letter.received.payload == payload))
     }
 
-    /// Describes what the consumer has done with the unreadable record.
+    /// Describes whether the unreadable record has become a dead letter.
     pub(super) async fn describe_dead_letters(&self) -> anyhow::Result<String> {
-        let mut records = messaging::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?.into_iter();
+        let mut records =
+            messaging::reader::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?.into_iter();
         let description = match records.rfind(|record| record.payload == UNREADABLE).map(DeadLetter::read) {
             Some(Some(_)) => "it became a dead letter that `brewctl dlq` can redrive",
             Some(None) => "it became a dead letter, but lacks the headers that `brewctl dlq` needs",
