@@ -6,7 +6,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
 mod broker;
-mod compat;
 mod handler;
 mod history;
 mod issuer;
@@ -28,7 +27,6 @@ mod topics;
 mod until;
 
 pub use broker::{Broker, Second};
-pub use compat::*;
 pub use handler::{Behaviour, Handler, PostedEvent};
 pub use history::{History, history};
 pub use issuer::Issuer;

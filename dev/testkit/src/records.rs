@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use events::{Envelope, Event, EventId, OutboxId, header};
-use messaging::{Headers, KafkaOptions, Producer, Record};
+use messaging::{Headers, KafkaOptions, Record, producer::Producer};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -63,7 +63,7 @@ impl ShopRecord {
             .with(header::EVENT_TYPE, self.event_type)
             .with(header::AGGREGATE_ID, &self.key)
             .with(header::TRACEPARENT, TRACEPARENT);
-        Record { topic: &self.topic, key: self.key.as_bytes(), payload: &self.payload, headers }
+        Record::new(&self.topic, self.key.as_bytes(), &self.payload, headers)
     }
 }
 

@@ -1,11 +1,7 @@
 //! Runs relays inside the test process.
 
-use std::collections::BTreeMap;
-
 use messaging::KafkaOptions;
-
-use relay::{Mode, Options, Report, Setup, Source, Target, Wake};
-use runtime::Health;
+use relay::{Mode, Options, Report, Setup, Source};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -24,14 +20,14 @@ pub fn relay_options() -> Options {
     }
 }
 
-/// Returns the setup of a relay for the outbox at `url`. The relay has one worker, and does not `LISTEN` for
-/// notifications about new rows.
+/// Returns the setup of a relay for the outbox at `url`. The relay does not maintain the partitions.
 #[must_use]
 pub fn relay_setup(url: &str, kafka: &KafkaOptions, options: Options, mode: Mode) -> Setup {
-    let source = Source::new("test", url);
-    let target = Target { kafka: kafka.clone(), declared: BTreeMap::new() };
-    let (health, wake) = (Health::default(), Wake::default());
-    Setup { source, target, options, mode, health, observer: None, wake }
+    let mut setup = Setup::new(Source::new("test", url), kafka.clone());
+    setup.options = options;
+    setup.mode = mode;
+    setup.upkeep.enabled = false;
+    setup
 }
 
 /// Starts a single-worker relay for the outbox at `url`.
@@ -44,7 +40,7 @@ pub fn start_relay(
     shutdown: &CancellationToken,
 ) -> JoinHandle<Report> {
     let setup = relay_setup(url, kafka, options, mode);
-    let run = relay::run(setup, shutdown.clone());
+    let run = relay::run(vec![setup], shutdown.clone());
     tokio::spawn(async move { run.await.unwrap() })
 }
 
@@ -63,15 +59,15 @@ pub async fn drain(url: &str, kafka: &KafkaOptions) -> Report {
 /// Panics if Postgres returns an error.
 pub async fn stream(database: &crate::TestDatabase) {
     let mut client = database.client().await;
-    outbox::setup_stream(&client).await.unwrap();
-    set_mode(&mut client, outbox::Mode::Cdc).await;
+    outbox::cdc::setup_stream(&client).await.unwrap();
+    set_mode(&mut client, outbox::cdc::Mode::Cdc).await;
 }
 
 /// Sets the outbox's publish mode.
 ///
 /// # Panics
 /// Panics if Postgres returns an error.
-pub async fn set_mode(client: &mut tokio_postgres::Client, mode: outbox::Mode) {
-    let decider = outbox::Decider { who: "a test", why: "to see what happens" };
-    outbox::set_mode(client, mode, decider).await.unwrap();
+pub async fn set_mode(client: &mut tokio_postgres::Client, mode: outbox::cdc::Mode) {
+    let decider = database::Decider { who: "a test", why: "to see what happens" };
+    outbox::cdc::set_mode(client, mode, decider).await.unwrap();
 }

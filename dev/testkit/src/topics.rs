@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use messaging::{
-    Group, KafkaOptions, Offsets, Received,
+    KafkaOptions, Offsets, Received,
     admin::{self, TopicSpec},
-    read_all,
+    group::Group,
+    reader::read_all,
 };
 use uuid::Uuid;
 
