@@ -20,7 +20,7 @@ pub(crate) mod slot;
 
 pub use changes::Changes;
 pub use decode::Change;
-#[cfg(fuzzing)]
+#[cfg(any(test, fuzzing))]
 pub use decode::decode_pair;
 pub use leader::{Leader, StartedStream, StreamStart, StreamStatus};
 pub use marks::{Mark, Marks};

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use outbox::{NewEvent, append, append_already_locked, migrations};
+use outbox::{NewEvent, append_already_locked, migrations};
 use sea_orm::{ConnectionTrait, TransactionTrait};
 use serde_json::json;
 use testkit::{TestDatabase, until};
@@ -37,7 +37,7 @@ async fn business_change_and_appended_event_become_visible_together_on_commit() 
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
-    let id = append(&tx, sold("sale-1")).await.unwrap();
+    let id = append_already_locked(&tx, vec![sold("sale-1")]).await.unwrap()[0];
     assert_eq!(rows(&database).await, (0, 0));
     tx.commit().await.unwrap();
     assert_eq!(rows(&database).await, (1, 1));
@@ -57,10 +57,10 @@ async fn append_rejects_an_invalid_event_with_an_error_that_names_the_field() {
         (NewEvent { event_type: "x".repeat(1025), ..sold("sale-1") }, "event_type must"),
         (NewEvent { headers, ..sold("sale-1") }, "headers must"),
     ] {
-        let error = append(&tx, event).await.unwrap_err().to_string();
+        let error = append_already_locked(&tx, vec![event]).await.unwrap_err().to_string();
         assert!(error.starts_with(field), "{error}");
     }
-    append(&tx, sold("sale-1")).await.unwrap();
+    append_already_locked(&tx, vec![sold("sale-1")]).await.unwrap();
     tx.commit().await.unwrap();
     assert_eq!(rows(&database).await, (0, 1));
 }
@@ -73,11 +73,11 @@ async fn neither_business_change_nor_event_is_stored_if_one_of_the_two_inserts_f
     let tx = pool.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
     // This append fails, because Postgres rejects U+0000 in text.
-    assert!(append(&tx, sold("sale-\0")).await.is_err());
+    assert!(append_already_locked(&tx, vec![sold("sale-\0")]).await.is_err());
     assert!(tx.commit().await.is_err() || rows(&database).await == (0, 0));
 
     let tx = pool.begin().await.unwrap();
-    append(&tx, sold("sale-1")).await.unwrap();
+    append_already_locked(&tx, vec![sold("sale-1")]).await.unwrap();
     assert!(tx.execute_unprepared("insert into sale values (null)").await.is_err());
     drop(tx);
     assert_eq!(rows(&database).await, (0, 0));
@@ -91,7 +91,7 @@ async fn neither_business_change_nor_event_is_stored_if_the_connection_is_lost_b
     let killed = "select count(pg_terminate_backend(pid)) from pg_stat_activity
                    where datname = current_database() and pid <> pg_backend_pid() and state like 'idle in%'";
     assert_eq!(database.number(killed).await, 1);
-    assert!(append(&tx, sold("sale-1")).await.is_err());
+    assert!(append_already_locked(&tx, vec![sold("sale-1")]).await.is_err());
     assert!(tx.commit().await.is_err());
     assert_eq!(rows(&database).await, (0, 0));
 }
@@ -162,7 +162,7 @@ async fn writer_with_only_the_documented_privileges_can_append() {
 async fn every_writer_gets_an_event_id_of_version_7() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
-    append(&tx, sold("rust")).await.unwrap();
+    append_already_locked(&tx, vec![sold("rust")]).await.unwrap();
     tx.commit().await.unwrap();
     let writes = "
         insert into outbox (aggregate_id, topic, payload) select 'plain', 't', '{}' from generate_series(1, 1000);

@@ -43,7 +43,7 @@ async fn pg_restore_accepts_a_row_that_fits_the_payload_size_limit_only_when_com
 #[tokio::test]
 async fn documented_restore_command_returns_an_existing_database_to_the_state_of_the_backup() {
     let (database, folder) = (testkit::database(migrations("shop")).await, tempfile::tempdir().unwrap());
-    outbox::setup_stream(&database.client().await).await.unwrap();
+    outbox::cdc::setup_stream(&database.client().await).await.unwrap();
     database.execute("select outbox_append('a', 't', to_jsonb(n)) from generate_series(1, 50) n").await;
     let before = database.number(ROWS).await;
     if !database.run_with_pg_dump("pg_dump -Fc -f backup.dump \"$DATABASE_URL\"", folder.path()).await {
@@ -55,5 +55,5 @@ async fn documented_restore_command_returns_an_existing_database_to_the_state_of
     database.execute(later).await;
     database.run_with_pg_dump(documented_restore(), folder.path()).await;
     assert_eq!(database.number(ROWS).await, before);
-    outbox::check_stream(&database.client().await).await.unwrap().usable().unwrap();
+    outbox::cdc::check_stream(&database.client().await).await.unwrap().usable().unwrap();
 }

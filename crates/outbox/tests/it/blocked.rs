@@ -7,21 +7,24 @@
 
 use std::time::Duration;
 
+use database::Decider;
 use outbox::{
-    Action, ClaimLimits, Decider, Error, Session, Settlement, decide, explain, migrations, parked, pause,
-    requeue_late_rows, status,
+    Error, Session, Settlement,
+    admin::{Action, decide, explain, parked, pause, status},
+    migrations, requeue_late_rows,
 };
 use testkit::{TestDatabase, session_options};
 
-const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
+use crate::claims::{ALL_ROWS, claim_shards};
+
 const ADA: Decider<'_> = Decider { who: "ada", why: "tried it" };
 
 /// Simulates one relay iteration, and returns the ids of the rows that it sent, in order. A row whose event type is
 /// `bad` fails and blocks its aggregate. The failed row is retried after `retry_after`, or is parked if `retry_after`
 /// is `None`.
 async fn publish(session: &mut Session, retry_after: Option<Duration>) -> Vec<i64> {
-    let pending = session.pending_shards().await.unwrap();
-    let claim = session.claim(&pending, 0, ALL).await.unwrap();
+    let pending = session.poll().await.unwrap().shards;
+    let claim = claim_shards(session, &pending, ALL_ROWS).await;
     let rows = claim.rows().unwrap();
     let sent: Vec<i64> = rows.iter().filter(|row| row.event_type != "bad").map(|row| row.id).collect();
     let positions = |bad: bool| {
@@ -73,7 +76,7 @@ async fn blocked_outbox(retry_after: Option<Duration>) -> (TestDatabase, Session
         [0_i64; 0],
         "the later rows of the aggregate are held"
     );
-    assert!(session.pending_shards().await.unwrap().is_empty(), "nothing is left for a claim");
+    assert!(session.poll().await.unwrap().shards.is_empty(), "nothing is left for a claim");
     (database, session)
 }
 
@@ -99,7 +102,7 @@ async fn redrive_sends_the_parked_row_before_the_held_rows() {
     client.batch_execute("update outbox set event_type = 'good' where id = 1").await.unwrap();
     let dry = decide(&mut client, Action::Redrive, 1, ADA, true).await.unwrap();
     assert_eq!((dry.outbox_id, dry.behind), (1, 2));
-    assert!(session.pending_shards().await.unwrap().is_empty(), "a dry run does nothing");
+    assert!(session.poll().await.unwrap().shards.is_empty(), "a dry run does nothing");
 
     decide(&mut client, Action::Redrive, 1, ADA, false).await.unwrap();
     // A row that is inserted right after the redrive must not overtake the older rows.
@@ -120,7 +123,7 @@ async fn redriven_row_that_fails_again_is_parked_again() {
     assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
     let found = parked(&client, 0, 10).await.unwrap();
     assert_eq!((found[0].attempts, found[0].parked, found[0].behind), (2, true, 2));
-    assert!(session.pending_shards().await.unwrap().is_empty());
+    assert!(session.poll().await.unwrap().shards.is_empty());
 }
 
 #[tokio::test]
@@ -145,8 +148,8 @@ async fn pass_parked_option_lets_all_later_rows_of_an_aggregate_overtake_its_par
     let due = "update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(due).await.unwrap();
     insert(&database, "a", "good", 1).await;
-    let pending = session.pending_shards().await.unwrap();
-    let claim = session.claim(&pending, 0, ALL).await.unwrap();
+    let pending = session.poll().await.unwrap().shards;
+    let claim = claim_shards(&mut session, &pending, ALL_ROWS).await;
     assert_eq!(claim.rows().unwrap().iter().map(|row| row.id).collect::<Vec<_>>(), [1]);
     let parked = [(0, "never".to_owned())];
     claim.settle(Settlement { parked: &parked, pass_parked: true, ..Settlement::default() }).await.unwrap();
@@ -169,7 +172,7 @@ async fn rows_unblocked_by_an_older_publisher_version_are_sent_before_newer_rows
     assert_eq!(publish(&mut next, None).await, [2, 3]);
     assert_eq!(publish(&mut next, None).await, [5]);
     assert_eq!(database.number("select count(*) from outbox_recalled").await, 0);
-    assert!(next.pending_shards().await.unwrap().is_empty());
+    assert!(next.poll().await.unwrap().shards.is_empty());
 }
 
 /// A parked row that an operator has skipped is not lost. A redrive still sends it, after the aggregate's later rows.
@@ -284,7 +287,7 @@ async fn poll_finds_no_pending_rows_until_a_paused_outbox_is_resumed() {
     let mut client = database.client().await;
     assert!(pause(&mut client, true, ADA).await.unwrap());
     assert!(!pause(&mut client, true, ADA).await.unwrap(), "already paused");
-    assert!(session.pending_shards().await.unwrap().is_empty());
+    assert!(session.poll().await.unwrap().shards.is_empty());
     let why = explain(&mut client, 1).await.unwrap().unwrap();
     assert_eq!(
         (why.paused.as_deref(), why.advice("--of shop").as_str()),
@@ -310,8 +313,8 @@ async fn explain_command_reports_the_state_of_a_row() {
     insert(&database, "c", "good", 3).await;
     let found = explain(&mut client, 7).await.unwrap().unwrap();
     assert_eq!((found.state, found.before, found.held_by), ("pending", 2, None));
-    let pending = session.pending_shards().await.unwrap();
-    let claim = session.claim(&pending, 0, ALL).await.unwrap();
+    let pending = session.poll().await.unwrap().shards;
+    let claim = claim_shards(&mut session, &pending, ALL_ROWS).await;
     let held_by = explain(&mut client, 7).await.unwrap().unwrap().held_by.unwrap();
     let address: String = client.query_one("select host(inet_client_addr())", &[]).await.unwrap().get(0);
     assert!(held_by.starts_with("process ") && held_by.ends_with(&format!(", from {address}")), "{held_by}");

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use outbox::{Claim, ClaimLimits, Session, Settlement, migrations};
+use outbox::{Claim, Session, Settlement, migrations};
 use testkit::{TestDatabase, session_options, settle_all};
 
-const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
+use crate::claims::{ALL_ROWS, claim_pending, claim_shards};
 
 fn acknowledged(positions: &[usize]) -> Settlement<'_> {
     Settlement { acknowledged: positions, ..Settlement::default() }
@@ -34,11 +34,11 @@ async fn two_concurrent_claims_share_no_aggregate_and_together_fetch_all_rows() 
     let database = filled().await;
     let mut one = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut two = Session::connect(&session_options(&database.url)).await.unwrap();
-    let pending = one.pending_shards().await.unwrap();
+    let pending = one.poll().await.unwrap().shards;
 
-    let half = ClaimLimits { max_shards: pending.len() as i64 / 2, ..ALL };
-    let first = one.claim(&pending, 17, half).await.unwrap();
-    let second = two.claim(&pending, 17, ALL).await.unwrap();
+    let half = pending.len() as i64 / 2;
+    let first = one.lock_and_fetch(&pending, 17, half, ALL_ROWS).await.unwrap();
+    let second = two.lock_and_fetch(&pending, 17, 64, ALL_ROWS).await.unwrap();
     assert!(!first.is_empty() && !second.is_empty());
     assert!(aggregates_of(&first).is_disjoint(&aggregates_of(&second)));
     assert_eq!(first.len() + second.len(), 200);
@@ -56,13 +56,13 @@ async fn claim_that_expected_all_shards_returns_no_row_of_a_rival() {
     let database = filled().await;
     let mut one = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut rival = Session::connect(&session_options(&database.url)).await.unwrap();
-    let pending = one.pending_shards().await.unwrap();
-    let alone = one.claim(&pending, 0, ALL).await.unwrap();
+    let pending = one.poll().await.unwrap().shards;
+    let alone = claim_shards(&mut one, &pending, ALL_ROWS).await;
     assert_eq!(alone.len(), 200);
     alone.settle(Settlement::default()).await.unwrap();
 
-    let taken = rival.claim(&pending[..pending.len() / 2], 0, ALL).await.unwrap();
-    let rest = one.claim(&pending, 0, ALL).await.unwrap();
+    let taken = claim_shards(&mut rival, &pending[..pending.len() / 2], ALL_ROWS).await;
+    let rest = claim_shards(&mut one, &pending, ALL_ROWS).await;
 
     assert!(!taken.is_empty() && aggregates_of(&taken).is_disjoint(&aggregates_of(&rest)));
     assert_eq!(taken.len() + rest.len(), 200);
@@ -73,9 +73,9 @@ async fn claim_that_expected_all_shards_returns_no_row_of_a_rival() {
 async fn claim_fetches_at_most_max_rows_and_at_least_half_that_many() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    let pending = session.pending_shards().await.unwrap();
+    let pending = session.poll().await.unwrap().shards;
     for max_rows in [1, 5, 7, 199, 200] {
-        let claim = session.claim(&pending, 0, ClaimLimits { max_rows, ..ALL }).await.unwrap();
+        let claim = claim_shards(&mut session, &pending, max_rows).await;
         let found = claim.len() as i64;
         assert!(found <= max_rows && found * 2 >= max_rows, "{found} of {max_rows}");
         let mut last: std::collections::BTreeMap<&str, i64> = Default::default();
@@ -94,8 +94,8 @@ async fn large_rows_are_split_over_several_claims_of_at_most_8_mib_each() {
     let mut last: std::collections::BTreeMap<String, i64> = Default::default();
     let (mut seen, mut claims) = (0, 0);
     while seen < 200 {
-        let pending = session.pending_shards().await.unwrap();
-        let claim = session.claim(&pending, 0, ALL).await.unwrap();
+        let pending = session.poll().await.unwrap().shards;
+        let claim = claim_shards(&mut session, &pending, ALL_ROWS).await;
         let rows = claim.rows().unwrap();
         assert!(!rows.is_empty());
         assert!(rows.iter().map(|row| row.payload.len()).sum::<usize>() <= 8 << 20);
@@ -116,7 +116,7 @@ async fn consecutive_claims_of_2000_rows_fetch_every_row_exactly_once() {
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut ids = Vec::new();
     for expected in [2000, 2000, 1000, 0] {
-        let claim = session.claim_pending(0, ClaimLimits { max_rows: 2000, ..ALL }).await.unwrap();
+        let claim = claim_pending(&mut session, 2000).await;
         assert_eq!(claim.len(), expected);
         ids.extend(claim.rows().unwrap().iter().map(|row| row.id));
         settle_all(claim).await;
@@ -129,8 +129,8 @@ async fn consecutive_claims_of_2000_rows_fetch_every_row_exactly_once() {
 async fn claim_marks_only_the_acknowledged_rows() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    let pending = session.pending_shards().await.unwrap();
-    let claim = session.claim(&pending, 0, ALL).await.unwrap();
+    let pending = session.poll().await.unwrap().shards;
+    let claim = claim_shards(&mut session, &pending, ALL_ROWS).await;
     let ids: Vec<i64> = claim.rows().unwrap().iter().map(|row| row.id).collect();
     assert_eq!(claim.settle(acknowledged(&[3, 0, 77, 4000])).await.unwrap(), 3);
     let marked = format!(
@@ -149,12 +149,12 @@ async fn claim_loses_its_shard_locks_after_the_idle_in_transaction_timeout() {
     let mut silent = session_options(&database.url);
     silent.idle_in_transaction_timeout = Duration::from_millis(100);
     let mut session = Session::connect(&silent).await.unwrap();
-    let pending = session.pending_shards().await.unwrap();
-    let claim = session.claim(&pending, 0, ALL).await.unwrap();
+    let pending = session.poll().await.unwrap().shards;
+    let claim = claim_shards(&mut session, &pending, ALL_ROWS).await;
 
     let mut other = Session::connect(&session_options(&database.url)).await.unwrap();
     testkit::until("the shards to be free", async || {
-        let rows = other.claim(&pending, 0, ALL).await.unwrap().len();
+        let rows = claim_shards(&mut other, &pending, ALL_ROWS).await.len();
         (rows == 200).then_some(())
     })
     .await;
@@ -169,8 +169,8 @@ async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Ve
         let fill =
             "insert into outbox (aggregate_id, topic, payload) values ('a', 't', '{}'), ('b', 't', '{}')";
         database.client().await.batch_execute(fill).await.unwrap();
-        let pending = session.pending_shards().await.unwrap();
-        let claim = session.claim(&pending, 0, ALL).await.unwrap();
+        let pending = session.poll().await.unwrap().shards;
+        let claim = claim_shards(session, &pending, ALL_ROWS).await;
         sent.extend(claim.rows().unwrap().iter().map(|row| row.id));
         settle_all(claim).await;
     }
@@ -183,7 +183,7 @@ async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Ve
 async fn until_watermark_advances(database: &TestDatabase, session: &mut Session, shard: i16) {
     testkit::until("the watermark to advance", async || {
         write_and_publish(database, session).await;
-        (session.low_bound(shard) > 0).then_some(())
+        (session.watermark(shard) > 0).then_some(())
     })
     .await;
 }
@@ -243,12 +243,12 @@ async fn polls_of_an_idle_outbox_advance_the_watermark_to_the_last_published_row
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let any: Vec<i16> = (0..outbox::SHARDS).collect();
     for rows in [200, 0] {
-        let claim = session.claim(&any, 0, ClaimLimits { max_rows: 200, ..ALL }).await.unwrap();
+        let claim = claim_shards(&mut session, &any, 200).await;
         assert_eq!(claim.len(), rows);
         settle_all(claim).await;
     }
     testkit::until("the watermark to advance", async || {
-        assert!(session.pending_shards().await.unwrap().is_empty());
+        assert!(session.poll().await.unwrap().shards.is_empty());
         session.save_watermark().await.unwrap();
         (database.number("select low from outbox_bound").await == 200).then_some(())
     })
@@ -267,10 +267,10 @@ async fn polls_do_not_advance_the_watermark_past_an_uncommitted_row() {
         let write = "begin; insert into outbox (aggregate_id, topic, payload) values ('a', 't', '{}')";
         late.batch_execute(write).await.unwrap();
         for _ in 0..2 {
-            assert!(session.pending_shards().await.unwrap().is_empty());
+            assert!(session.poll().await.unwrap().shards.is_empty());
         }
         late.batch_execute("commit").await.unwrap();
-        assert_eq!(session.pending_shards().await.unwrap(), [shard]);
+        assert_eq!(session.poll().await.unwrap().shards, [shard]);
         late.batch_execute("delete from outbox").await.unwrap();
     }
 }
@@ -289,7 +289,7 @@ async fn new_relay_session_starts_at_the_watermark_that_an_earlier_session_saved
     })
     .await;
     let next = Session::connect(&session_options(&database.url)).await.unwrap();
-    assert_eq!(next.low_bound(shard), database.number("select low from outbox_bound").await);
+    assert_eq!(next.watermark(shard), database.number("select low from outbox_bound").await);
 }
 
 /// Pending rows appear below the watermark only if a writer breaks the outbox's rules, by choosing its own id or by
@@ -309,7 +309,7 @@ async fn pending_rows_below_the_watermark_are_published_after_being_requeued() {
                 insert into outbox (id, aggregate_id, topic, payload) values (0, 'c', 't', '{}')";
     client.batch_execute(late).await.unwrap();
     let mut next = Session::connect(&session_options(&database.url)).await.unwrap();
-    assert!(next.pending_shards().await.unwrap().is_empty(), "no claim would find them");
+    assert!(next.poll().await.unwrap().shards.is_empty(), "no claim would find them");
     let none = outbox::requeue_late_rows(&mut client, Duration::from_secs(60)).await.unwrap();
     assert_eq!(none, 0, "the last scan was too recent");
     assert_eq!(outbox::requeue_late_rows(&mut client, Duration::ZERO).await.unwrap(), 2);
@@ -347,7 +347,7 @@ async fn claims_fetch_rows_of_other_aggregates_while_one_aggregate_has_a_backlog
     let mut others = 0;
     let any: Vec<i16> = (0..outbox::SHARDS).collect();
     for _ in 0..2 {
-        let claim = session.claim(&any, 0, ALL).await.unwrap();
+        let claim = claim_shards(&mut session, &any, ALL_ROWS).await;
         let rows = claim.rows().unwrap();
         others += rows.iter().filter(|row| row.aggregate_id != "hot").count();
         let hot: Vec<i64> = rows.iter().filter(|row| row.aggregate_id == "hot").map(|row| row.id).collect();
@@ -372,7 +372,7 @@ async fn row_that_commits_late_is_published_even_if_higher_ids_were_already_publ
         late.batch_execute(&format!("begin; {write}")).await.unwrap();
         assert_eq!(write_and_publish(&database, &mut session).await, (2..=13).collect::<Vec<i64>>());
         assert_eq!(
-            session.low_bound(shard_of(&database, "a").await),
+            session.watermark(shard_of(&database, "a").await),
             0,
             "an older transaction is still open"
         );
@@ -399,7 +399,7 @@ async fn row_that_commits_after_the_wal_flush_waits_for_the_next_claim() {
     assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["b"]);
     settle_all(claim).await;
 
-    let claim = session.claim(&any, 0, ALL).await.unwrap();
+    let claim = claim_shards(&mut session, &any, ALL_ROWS).await;
     assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["a"]);
 }
 
@@ -416,8 +416,8 @@ async fn backlog_that_fills_the_flushs_list_does_not_stop_another_shard() {
     let shard = [database.number("select shard::bigint from outbox where aggregate_id = 'b'").await as i16];
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
 
-    settle_all(session.claim(&shard, 0, ALL).await.unwrap()).await;
-    let claim = session.claim(&shard, 0, ALL).await.unwrap();
+    settle_all(claim_shards(&mut session, &shard, ALL_ROWS).await).await;
+    let claim = claim_shards(&mut session, &shard, ALL_ROWS).await;
     assert_eq!(Vec::from_iter(aggregates_of(&claim)), ["b"]);
 }
 
@@ -429,22 +429,22 @@ async fn claims_find_a_redriven_row_that_is_below_the_watermark() {
     let mut two = Session::connect(&session_options(&database.url)).await.unwrap();
     let first = "insert into outbox (aggregate_id, topic, payload) values ('a', 't', '{}')";
     database.client().await.batch_execute(first).await.unwrap();
-    let pending = one.pending_shards().await.unwrap();
-    let claim = one.claim(&pending, 0, ALL).await.unwrap();
+    let pending = one.poll().await.unwrap().shards;
+    let claim = claim_shards(&mut one, &pending, ALL_ROWS).await;
     let parked = [(0, "never".to_owned())];
     claim.settle(Settlement { parked: &parked, ..Settlement::default() }).await.unwrap();
-    let ada = outbox::Decider { who: "ada", why: "look" };
+    let ada = database::Decider { who: "ada", why: "look" };
     let mut client = database.client().await;
-    outbox::decide(&mut client, outbox::Action::SkipHead, 1, ada, false).await.unwrap();
+    outbox::admin::decide(&mut client, outbox::admin::Action::SkipHead, 1, ada, false).await.unwrap();
     let shard = shard_of(&database, "a").await;
     until_watermark_advances(&database, &mut one, shard).await;
     until_watermark_advances(&database, &mut two, shard).await;
 
-    outbox::decide(&mut client, outbox::Action::Redrive, 1, ada, false).await.unwrap();
+    outbox::admin::decide(&mut client, outbox::admin::Action::Redrive, 1, ada, false).await.unwrap();
     for session in [&mut one, &mut two] {
-        let pending = session.pending_shards().await.unwrap();
+        let pending = session.poll().await.unwrap().shards;
         assert_eq!(pending, [shard]);
-        let claim = session.claim(&pending, 0, ALL).await.unwrap();
+        let claim = claim_shards(session, &pending, ALL_ROWS).await;
         assert_eq!(claim.rows().unwrap()[0].id, 1);
         claim.settle(Settlement::default()).await.unwrap();
     }
@@ -456,7 +456,7 @@ async fn keep_alive_method_lets_a_claim_outlast_the_idle_in_transaction_timeout(
     let mut options = session_options(&database.url);
     options.idle_in_transaction_timeout = Duration::from_secs(2);
     let mut session = Session::connect(&options).await.unwrap();
-    let claim = session.claim_pending(0, ALL).await.unwrap();
+    let claim = claim_pending(&mut session, ALL_ROWS).await;
     let outlived = "select count(*) from pg_stat_activity
                      where datname = current_database() and xact_start < now() - interval '3 seconds'";
     claim

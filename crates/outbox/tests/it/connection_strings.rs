@@ -1,7 +1,7 @@
 //! Tests that each supported form of connection string works for the connection pool, the relay's SQL session and the
 //! replication connection.
 
-use outbox::{Changes, Session, migrations};
+use outbox::{Session, cdc::Changes, migrations};
 use sea_orm::ConnectionTrait;
 use testkit::{TestDatabase, server_of, session_options};
 
@@ -37,11 +37,11 @@ async fn migration_creates_the_outbox_in_the_schema_given_in_the_url() {
     };
     let new = in_schema(Vec::new()).await;
     for _ in 0..2 {
-        database::migrate_at(&new.options(), migrations("shop")).await.unwrap();
+        database::migrate_at(&new.options(), migrations("shop"), None).await.unwrap();
     }
     Session::connect(&session_options(&new.url)).await.unwrap();
 
     let existing = in_schema(migrations("shop")).await.options();
-    let error = database::migrate_at(&existing, migrations("shop")).await.unwrap_err();
+    let error = database::migrate_at(&existing, migrations("shop"), None).await.unwrap_err();
     assert!(telemetry::chain(&error).contains("remove `schema`"));
 }

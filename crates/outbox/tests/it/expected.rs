@@ -78,5 +78,5 @@ async fn expected_files_list_every_object_that_the_migrations_create() {
 async fn newly_migrated_database_has_no_drift() {
     let database =
         testkit::database_without_template([outbox::migrations("shop"), inbox::migrations()].concat()).await;
-    assert_eq!(outbox::internal::drift(&database.client().await).await.unwrap(), []);
+    assert_eq!(outbox::drift::drift(&database.client().await).await.unwrap(), []);
 }

@@ -1,10 +1,12 @@
 //! Tests that a fetch of large rows transfers less than 1.25 times the batch's byte limit from Postgres.
 
-use outbox::{ClaimLimits, Session, migrations};
+use outbox::{Session, migrations};
 use testkit::{Proxy, session_options, settle_all};
 
+use crate::claims::claim_pending;
+
 const BATCH_BYTES: usize = 8 << 20;
-const LIMITS: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 4000 };
+const MAX_ROWS: i64 = 4000;
 
 #[tokio::test]
 async fn fetch_of_large_rows_transfers_less_than_125_percent_of_the_batch_byte_limit() {
@@ -25,7 +27,7 @@ async fn fetch_of_large_rows_transfers_less_than_125_percent_of_the_batch_byte_l
             // Use a new `Session` for each batch. That is the worst case, because a new `Session` has no estimate of
             // how many rows fit in a batch.
             let (mut session, before) = (Session::connect(&options).await.unwrap(), proxy.reply_bytes());
-            marked += settle_all(session.claim_pending(0, LIMITS).await.unwrap()).await;
+            marked += settle_all(claim_pending(&mut session, MAX_ROWS).await).await;
             let sent = proxy.reply_bytes() - before;
             assert!(sent < BATCH_BYTES * 5 / 4, "{sent} bytes for one batch of {text} {then}");
         }

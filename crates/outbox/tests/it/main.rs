@@ -5,6 +5,7 @@ mod append;
 mod backup;
 mod blocked;
 mod claim;
+mod claims;
 mod connection_strings;
 mod expected;
 mod large_rows;

@@ -6,18 +6,25 @@
 
 use std::time::Duration;
 
+use database::Decider;
 use outbox::{
-    Claim, ClaimLimits, Decider, MaintenanceOptions, MaintenanceReport, Selection, Session,
-    maintain_partitions, migrations,
+    Claim, Session,
+    admin::Selection,
+    maintenance::{MaintenanceOptions, MaintenanceReport, maintain_partitions},
+    migrations,
 };
 use testkit::{TestDatabase, session_options, settle_all};
 use tokio_postgres::Client;
+
+use crate::claims::{ALL_ROWS, claim_pending};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const OPTIONS: MaintenanceOptions = MaintenanceOptions {
     days_ahead: 2,
     retention: Some(Duration::from_secs(48 * 3600)),
     lock_timeout: Duration::from_millis(100),
+    max_lock_timeout: Duration::ZERO,
+    utc_hour: None,
     statement_timeout: Duration::from_secs(10),
 };
 const WRITE: &str = "insert into outbox (aggregate_id, topic, payload, created_at, published_at)
@@ -44,9 +51,7 @@ async fn maintain(client: &mut Client) -> MaintenanceReport {
 }
 
 async fn claim_all(session: &mut Session) -> Claim<'_> {
-    let pending = session.pending_shards().await.unwrap();
-    let limits = ClaimLimits { max_shards: 64, max_rows: 1000 };
-    session.claim(&pending, 0, limits).await.unwrap()
+    claim_pending(session, ALL_ROWS).await
 }
 
 /// Asserts that the rows in the outbox and the pruned rows counted in `outbox_prunes` add up to `written`.
@@ -179,7 +184,7 @@ async fn dump_that_starts_before_an_attach_has_every_row() {
 }
 
 async fn republish_all(client: &mut Client) -> Result<i64, outbox::Error> {
-    outbox::republish(client, &Selection::default(), Decider { who: "test", why: "test" }, false).await
+    outbox::admin::republish(client, &Selection::default(), Decider { who: "test", why: "test" }, false).await
 }
 
 #[tokio::test]
@@ -388,7 +393,7 @@ async fn poll_finds_rows_that_maintenance_is_moving_out_of_the_default_partition
         maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }),
         async {
             waiting(1).await;
-            session.pending_shards().await
+            session.poll().await.map(|pending| pending.shards)
         },
         async {
             waiting(2).await;

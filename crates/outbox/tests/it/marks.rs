@@ -1,7 +1,10 @@
 //! Tests how CDC marks rows as published. CDC can read a row from the WAL before the row is visible in the table, for
 //! example while the row's commit waits for a synchronous Postgres standby.
 
-use outbox::{Mark, Marks, migrations};
+use outbox::{
+    cdc::{Mark, Marks},
+    migrations,
+};
 use testkit::session_options;
 use tokio_postgres::Client;
 

@@ -1,10 +1,10 @@
-//! Partition maintenance that is late: what is reported, and when the outbox is locked.
+//! Tests how overdue partition maintenance is reported, and when it locks the outbox.
 
 use std::time::Duration;
 
 use outbox::{
-    MaintenanceOptions, MaintenanceReport,
-    internal::{LockPolicy, maintain, overdue_partitions},
+    admin::finding::Selection,
+    maintenance::{MaintenanceOptions, MaintenanceReport, Overdue, maintain_partitions, overdue_partitions},
     migrations,
 };
 use testkit::TestDatabase;
@@ -14,9 +14,10 @@ const OPTIONS: MaintenanceOptions = MaintenanceOptions {
     days_ahead: 2,
     retention: Some(RETENTION),
     lock_timeout: Duration::from_millis(100),
+    max_lock_timeout: Duration::from_millis(400),
+    utc_hour: None,
     statement_timeout: Duration::from_secs(10),
 };
-const POLICY: LockPolicy = LockPolicy { max_lock_timeout_ms: 400, utc_hour: -1 };
 
 /// Creates an outbox with one published row in each of the first `days` partitions of 2020.
 async fn with_old_partitions(days: i32) -> TestDatabase {
@@ -28,17 +29,20 @@ async fn with_old_partitions(days: i32) -> TestDatabase {
     database.execute(&rows).await;
 
     let keep_all = MaintenanceOptions { retention: None, lock_timeout: Duration::from_secs(60), ..OPTIONS };
-    maintain(&mut database.client().await, keep_all, POLICY).await.unwrap();
+    maintain_partitions(&mut database.client().await, keep_all).await.unwrap();
     database
 }
 
-async fn run(database: &TestDatabase, policy: LockPolicy) -> MaintenanceReport {
-    maintain(&mut database.client().await, OPTIONS, policy).await.unwrap()
+async fn run(database: &TestDatabase, options: MaintenanceOptions) -> MaintenanceReport {
+    maintain_partitions(&mut database.client().await, options).await.unwrap()
 }
 
 async fn overdue(database: &TestDatabase, retention: Option<Duration>) -> Vec<String> {
     let found = overdue_partitions(&database.client().await, retention).await.unwrap();
-    found.iter().map(|one| format!("{} {} {}", one.work(), one.cause(), one.finding(false))).collect()
+    let describe = |one: &Overdue| {
+        format!("{} {} {}", one.work(), one.cause(), one.finding(false).display(&Selection::default()))
+    };
+    found.iter().map(describe).collect()
 }
 
 #[tokio::test]
@@ -57,7 +61,7 @@ async fn each_overdue_partition_has_its_cause_and_data_that_is_kept_on_purpose_h
              create view archive as table outbox_20200104",
         )
         .await;
-    run(&database, POLICY).await;
+    run(&database, OPTIONS).await;
 
     let found = overdue(&database, Some(RETENTION)).await;
     let [parked, viewed] = found.as_slice() else { panic!("{found:?}") };
@@ -77,10 +81,10 @@ async fn lock_timeout_ends_the_run_and_a_lasting_holder_is_named() {
         .await
         .unwrap();
 
-    let first = run(&database, POLICY).await;
+    let first = run(&database, OPTIONS).await;
     assert_eq!(first.left, [("outbox_20200101".to_owned(), "lock timeout".to_owned())]);
 
-    run(&database, POLICY).await;
+    run(&database, OPTIONS).await;
     let found = overdue(&database, Some(RETENTION)).await;
     assert_eq!(found.len(), 3);
     for text in ["drop lock PROBLEM", "application \"backup\"", "upkeep.max_lock_timeout_ms"] {
@@ -88,7 +92,7 @@ async fn lock_timeout_ends_the_run_and_a_lasting_holder_is_named() {
     }
 
     holder.batch_execute("commit").await.unwrap();
-    assert_eq!(run(&database, POLICY).await.pruned.len(), 3);
+    assert_eq!(run(&database, OPTIONS).await.pruned.len(), 3);
     assert!(overdue(&database, Some(RETENTION)).await.is_empty());
 }
 
@@ -97,7 +101,7 @@ async fn outbox_is_locked_only_in_the_chosen_hour_unless_today_has_no_partition(
     let database = with_old_partitions(1).await;
     let in_hours = async |hours: i64| {
         let now = database.number("select extract(hour from now() at time zone 'UTC')::bigint").await;
-        LockPolicy { utc_hour: i8::try_from((now + hours) % 24).unwrap(), ..POLICY }
+        MaintenanceOptions { utc_hour: Some(u8::try_from((now + hours) % 24).unwrap()), ..OPTIONS }
     };
 
     assert_eq!(run(&database, in_hours(12).await).await, MaintenanceReport::default());
@@ -114,17 +118,17 @@ async fn step_that_fails_after_a_long_wait_does_not_block_the_writers_again() {
     database.execute("create view archive as table outbox_20200101").await;
     let holder = database.client().await;
     holder.batch_execute("begin; lock outbox in access share mode").await.unwrap();
-    assert_eq!(run(&database, POLICY).await.left[0].1, "lock timeout");
+    assert_eq!(run(&database, OPTIONS).await.left[0].1, "lock timeout");
 
     holder.batch_execute("commit").await.unwrap();
-    assert!(run(&database, POLICY).await.left[0].1.ends_with("depend on it"));
+    assert!(run(&database, OPTIONS).await.left[0].1.ends_with("depend on it"));
 
     database
         .execute(
             "create table outbox_20200102 partition of outbox for values from ('2020-01-02Z') to ('2020-01-03Z')",
         )
         .await;
-    let report = run(&database, POLICY).await;
+    let report = run(&database, OPTIONS).await;
     let reason = &report.left[0].1;
     assert!(reason.contains("depend on it") && reason.contains("once an hour"), "{reason}");
     assert_eq!(report.pruned, [("outbox_20200102".to_owned(), 0)]);
@@ -140,7 +144,7 @@ async fn expired_partitions_share_one_lock_even_if_some_cannot_be_dropped() {
     let reader = database.client().await;
     reader.batch_execute("begin; lock outbox_20200106 in access share mode").await.unwrap();
 
-    let report = run(&database, POLICY).await;
+    let report = run(&database, OPTIONS).await;
 
     assert_eq!(report.pruned.len(), 7);
     assert_eq!(

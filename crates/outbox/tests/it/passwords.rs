@@ -1,6 +1,6 @@
 //! Tests passwords that come from a file or a command.
 
-use outbox::{internal::connect_for_relay as connect, migrations};
+use outbox::{connection::connect_for_relay as connect, migrations};
 use testkit::{session_options, until};
 
 #[tokio::test]

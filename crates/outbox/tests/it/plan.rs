@@ -9,11 +9,12 @@ use outbox::{Session, migrations};
 use testkit::session_options;
 use tokio_postgres::Client;
 
+use crate::claims::claim_pending;
+
 const FETCH: &str = include_str!("../../sql/fetch_pending.sql");
 const POLL: &str = include_str!("../../sql/poll.sql");
 const FLUSH: &str = include_str!("../../sql/flush_wal.sql");
 const OBSERVE: &str = include_str!("../../sql/observe_ids.sql");
-const OLDEST: &str = include_str!("../../sql/oldest.sql");
 const MARK: &str = include_str!("../../sql/mark_published.sql");
 const SETTINGS: &str = include_str!("../../sql/plan_settings.sql");
 
@@ -38,21 +39,15 @@ async fn check_page_limits(client: &Client, state: &str) {
     let prepare = format!("begin; {SETTINGS} prepare poll (bigint, boolean) as {POLL}");
     client.batch_execute(&prepare).await.unwrap();
     let pending = pages(client, &format!("execute poll ({}, false)", watermark(client).await)).await;
-    client.batch_execute(&format!("prepare oldest (bigint) as {OLDEST}")).await.unwrap();
-    let oldest = pages(client, &format!("execute oldest ({})", watermark(client).await)).await;
-    let observe = database::internal::with_incarnation(OBSERVE);
+    let observe = database::with_incarnation(OBSERVE);
     client.batch_execute(&format!("prepare observe (bigint, timestamptz) as {observe}")).await.unwrap();
     let observe = pages(client, "execute observe (1, now())").await;
     assert!(observe <= POLL_PAGES, "observing the ids touches {observe} pages when {state}");
     client.batch_execute(&format!("prepare flush (bigint, bigint) as {FLUSH}")).await.unwrap();
     let flush = pages(client, &format!("execute flush ({}, 100)", watermark(client).await)).await;
     assert!(flush <= POLL_PAGES, "listing 100 rows for the WAL flush touches {flush} pages when {state}");
-    client
-        .batch_execute("deallocate flush; deallocate observe; deallocate poll; deallocate oldest; rollback")
-        .await
-        .unwrap();
+    client.batch_execute("deallocate flush; deallocate observe; deallocate poll; rollback").await.unwrap();
     assert!(pending <= POLL_PAGES, "the poll touches {pending} pages when {state}");
-    assert!(oldest <= POLL_PAGES, "finding the oldest row touches {oldest} pages when {state}");
     let fetch = fetch_pages(client).await;
     assert!(fetch <= FETCH_PAGES, "fetch touches {fetch} pages when {state}");
 }
@@ -217,11 +212,11 @@ async fn poll_reads_at_most_128_rows_even_if_the_outbox_was_empty_when_the_sessi
     database.client().await.batch_execute("analyze outbox").await.unwrap();
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     for _ in 0..POLLS {
-        assert!(session.pending_shards().await.unwrap().is_empty());
+        assert!(session.poll().await.unwrap().shards.is_empty());
     }
     fill(&database.client().await, 20_000).await;
     for _ in 0..POLLS {
-        assert!(session.pending_shards().await.unwrap().len() > 32);
+        assert!(session.poll().await.unwrap().shards.len() > 32);
     }
     drop(session);
     let read = rows_read(&database).await;
@@ -241,7 +236,7 @@ async fn poll_of_a_standby_publisher_does_not_read_rows_that_another_publisher_h
     database.client().await.batch_execute(publish).await.unwrap();
     fill(&database.client().await, 10).await;
     let before = rows_read_by_setup(&database, 20_000).await;
-    assert!(!session.pending_shards().await.unwrap().is_empty());
+    assert!(!session.poll().await.unwrap().shards.is_empty());
     drop(session);
     let read = rows_read(&database).await - before;
     assert!(read <= 100, "a poll read {read} rows");
@@ -252,7 +247,7 @@ async fn poll_of_a_standby_publisher_does_not_read_rows_that_another_publisher_h
 async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     let database = testkit::database(migrations("shop")).await;
     let connect =
-        async || outbox::internal::connect_for_relay(&session_options(&database.url)).await.unwrap();
+        async || outbox::connection::connect_for_relay(&session_options(&database.url)).await.unwrap();
     let client = connect().await;
     fill(&client, 50_000).await;
     let publish = "update outbox set published_at = clock_timestamp();
@@ -262,7 +257,7 @@ async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     fill(&client, 10).await;
     drop(client);
     let before = rows_read_by_setup(&database, 50_000).await;
-    let gauges = outbox::gauges(&mut connect().await).await.unwrap();
+    let gauges = outbox::admin::gauges(&mut connect().await).await.unwrap();
     assert_eq!(gauges.pending, 10);
     let read = rows_read(&database).await - before;
     assert!(read <= 100, "gauges read {read} rows");
@@ -304,11 +299,10 @@ async fn watermarks_of_other_shards_advance_past_a_backlog_in_one_shard() {
     database.client().await.batch_execute(backlog).await.unwrap();
     let hot = i16::try_from(database.number("select min(shard)::bigint from outbox").await).unwrap();
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    let limits = outbox::ClaimLimits { max_shards: 64, max_rows: 200 };
     testkit::until("the other watermarks to pass", async || {
-        testkit::settle_all(session.claim_pending(0, limits).await.unwrap()).await;
-        (session.low_bound((hot + 1) % 64) == 20_000).then_some(())
+        testkit::settle_all(claim_pending(&mut session, 200).await).await;
+        (session.watermark((hot + 1) % 64) == 20_000).then_some(())
     })
     .await;
-    assert!(session.low_bound(hot) < 10_000);
+    assert!(session.watermark(hot) < 10_000);
 }

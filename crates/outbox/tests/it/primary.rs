@@ -1,7 +1,7 @@
 //! Tests that each of Brew's database clients finds the Postgres primary when the URL also points to a Postgres
 //! standby.
 
-use outbox::{Changes, Session, migrations};
+use outbox::{Session, cdc::Changes, migrations};
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 use testkit::{Proxy, Server, TestDatabase, server_of, session_options, until};
 
@@ -43,10 +43,10 @@ async fn database_clients_find_the_primary_in_a_multi_host_url_before_and_after_
     let url = |hosts: [&str; 2]| database.url.replace(server_of(&database.url), &hosts.join(","));
     let (standby_first, primary_first) = (url([standby, primary]), url([primary, standby]));
     let (pool, options) = pool(&standby_first).await;
-    database::migrate_at(&options, migrations("shop")).await.unwrap();
+    database::migrate_at(&options, migrations("shop"), None).await.unwrap();
     pool.execute_unprepared(APPEND).await.unwrap();
     #[expect(clippy::disallowed_methods, reason = "the function under test")]
-    let (operator, connection) = outbox::connect_to(&standby_first, |_| {}).await.unwrap();
+    let (operator, connection) = outbox::connection::connect_to(&standby_first, |_| {}).await.unwrap();
     tokio::spawn(connection);
     operator.batch_execute(APPEND).await.unwrap();
     Changes::check_connection(&session_options(&standby_first)).await.unwrap();

@@ -2,9 +2,10 @@
 //! batch that it sends. The record lists the batch's rows. An *old* progress record is one from before version 1.1.0.
 //! It has outbox ids but no event ids.
 
-use outbox::{Sent, Session, migrations};
+use outbox::{Session, migrations};
+use serde_json::json;
 use testkit::session_options;
-use time::{Duration, macros::datetime};
+use time::macros::datetime;
 
 /// The rows must match both the record's ids and its range of `created_at` values.
 #[tokio::test]
@@ -15,14 +16,15 @@ async fn old_progress_record_marks_rows_as_published_only_on_an_exact_match() {
         ('a', 't', '3', '2026-01-01')";
     database.execute(rows).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    let at = |micros| datetime!(2026-01-01 00:00 UTC) + Duration::microseconds(micros);
+    let at = |micros: i64| datetime!(2026-01-01 00:00 UTC).unix_timestamp() * 1_000_000 + micros;
     for (case, ids, first, last, marked) in [
         ("a wider range", vec![1, 2], 1, 9, 0),
         ("an id that is missing here", vec![1, 2, 4], 1, 2, 0),
         ("rounded timestamps", vec![3], 0, 0, 0),
         ("the same batch", vec![2, 1], 1, 2, 2),
     ] {
-        let sent = Sent { ids, first: at(first), last: at(last) };
-        assert_eq!(session.catch_up(0, &[sent], 1).await.unwrap(), marked, "{case}");
+        let record = json!({ "ids": ids, "first_us": at(first), "last_us": at(last) });
+        let record = serde_json::from_value(record).unwrap();
+        assert_eq!(session.mark_progress(0, &[record], 1).await.unwrap().marked, marked, "{case}");
     }
 }

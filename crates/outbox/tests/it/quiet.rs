@@ -43,7 +43,7 @@ async fn locked_or_dropped_sequence_is_reported_as_changed_without_affecting_oth
     let database = testkit::database(Vec::new()).await;
     let (client, mut sequences) = (database.client().await, Vec::new());
     for schema in ["idle", "written", "locked", "dropped"] {
-        outbox::install(&client, &outbox::migrations(schema), Some(schema)).await.unwrap();
+        outbox::install::install(&client, &outbox::migrations(schema), Some(schema)).await.unwrap();
         let options = session_options(&format!("{}?schema={schema}", database.url));
         sequences.push(until_quiet(&mut Session::connect(&options).await.unwrap()).await);
     }
@@ -61,7 +61,8 @@ async fn locked_or_dropped_sequence_is_reported_as_changed_without_affecting_oth
 async fn watermarks_are_discarded_if_the_outbox_is_dropped_and_created_again() {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;
-    let install = async || outbox::install(&client, &outbox::migrations("t"), Some("t")).await.unwrap();
+    let install =
+        async || outbox::install::install(&client, &outbox::migrations("t"), Some("t")).await.unwrap();
     let append = |rows| format!("select t.outbox_append('a', 't', '1') from generate_series(1, {rows})");
     install().await;
     database.execute(&format!("{}; update t.outbox set published_at = now()", append(5))).await;

@@ -1,7 +1,9 @@
 //! Tests of the outbox table's constraints and defaults, and of the schema properties that must never change.
 
-use outbox::{Session, migrations, status};
+use outbox::{Session, admin::status, migrations};
 use testkit::session_options;
+
+use crate::claims::claim_pending;
 
 /// The required columns are `aggregate_id`, `topic` and `payload`.
 #[tokio::test]
@@ -16,9 +18,7 @@ async fn outbox_insert_needs_values_for_only_three_columns() {
         .await
         .unwrap();
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    let shards = session.pending_shards().await.unwrap();
-    let limits = outbox::ClaimLimits { max_shards: 64, max_rows: 10 };
-    let claim = session.claim(&shards, 0, limits).await.unwrap();
+    let claim = claim_pending(&mut session, 10).await;
     let rows = claim.rows().unwrap();
     let types: Vec<&str> = rows.iter().map(|row| row.event_type).collect();
     assert_eq!(types, ["told", "unknown", "unknown"]);

@@ -1,10 +1,10 @@
 //! Tests that rows are still fetched and marked as published correctly after an operator changes the outbox's id
 //! sequence. The *watermark* is the id above which a publisher looks for pending rows.
 
-use outbox::{ClaimLimits, Session, migrations};
+use outbox::{Session, migrations};
 use testkit::{TestDatabase, session_options, settle_all, until};
 
-const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
+use crate::claims::{ALL_ROWS, claim_pending, claim_shards};
 
 fn append(events: u32) -> String {
     format!("select outbox_append('a', 't', to_jsonb(n)) from generate_series(1, {events}) n")
@@ -12,7 +12,7 @@ fn append(events: u32) -> String {
 
 /// Claims one batch, marks all of its rows and returns their payloads.
 async fn publish(session: &mut Session) -> Vec<String> {
-    let claim = session.claim_pending(0, ALL).await.unwrap();
+    let claim = claim_pending(session, ALL_ROWS).await;
     let payloads = claim.rows().unwrap().iter().map(|row| row.payload.to_owned()).collect();
     settle_all(claim).await;
     payloads
@@ -27,7 +27,7 @@ async fn published() -> (TestDatabase, Session) {
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     until("the watermark", async || {
         publish(&mut session).await;
-        session.pending_shards().await.unwrap();
+        session.poll().await.unwrap();
         session.save_watermark().await.unwrap();
         (database.number("select low from outbox_bound").await >= 6).then_some(())
     })
@@ -48,7 +48,7 @@ async fn new_rows_are_published_in_order_after_the_sequence_is_set_back() {
             let (database, mut session) = published().await;
             let mut client = database.client().await;
             client.batch_execute(&format!("{reset}; {}", append(5))).await.unwrap();
-            assert_eq!(outbox::gauges(&mut client).await.unwrap().pending, 5, "{reset}");
+            assert_eq!(outbox::admin::gauges(&mut client).await.unwrap().pending, 5, "{reset}");
             if publisher_restarts {
                 session = Session::connect(&session_options(&database.url)).await.unwrap();
             }
@@ -66,7 +66,7 @@ async fn watermark_does_not_advance_past_sequence_values_that_a_writer_has_cache
         for writer in [&slow, &fast] {
             writer.batch_execute(&append(1)).await.unwrap();
             assert_eq!(publish(&mut session).await, ["1"]);
-            session.pending_shards().await.unwrap();
+            session.poll().await.unwrap();
         }
     }
 }
@@ -86,7 +86,7 @@ async fn with_a_shared_id(aggregate: &str) -> (TestDatabase, Session) {
 async fn row_stays_pending_when_another_row_with_the_same_id_is_marked_as_published() {
     let (database, mut session) = with_a_shared_id("b").await;
     let shard = database.number("select min(shard)::bigint from outbox where aggregate_id = 'a'").await;
-    assert_eq!(settle_all(session.claim(&[shard as i16], 0, ALL).await.unwrap()).await, 2);
+    assert_eq!(settle_all(claim_shards(&mut session, &[shard as i16], ALL_ROWS).await).await, 2);
     assert_eq!(publish(&mut session).await, ["2"]);
 }
 
@@ -99,7 +99,7 @@ async fn row_is_published_even_if_a_row_of_a_blocked_aggregate_has_the_same_id()
                  values ('a', 0, now(), 't', 'too large')";
     database.execute(block).await;
     let shard = database.number("select min(shard)::bigint from outbox where aggregate_id = 'a'").await;
-    settle_all(session.claim(&[shard as i16], 0, ALL).await.unwrap()).await;
+    settle_all(claim_shards(&mut session, &[shard as i16], ALL_ROWS).await).await;
     assert_eq!(database.number("select count(*) from outbox where held").await, 2);
     assert_eq!(publish(&mut session).await, ["2"]);
 }
@@ -107,17 +107,18 @@ async fn row_is_published_even_if_a_row_of_a_blocked_aggregate_has_the_same_id()
 #[tokio::test]
 async fn no_row_is_skipped_if_a_batch_ends_between_two_rows_with_the_same_id() {
     let (_database, mut session) = with_a_shared_id("a").await;
-    settle_all(session.claim_pending(0, ClaimLimits { max_rows: 1, ..ALL }).await.unwrap()).await;
+    settle_all(claim_pending(&mut session, 1).await).await;
     let every_shard: Vec<i16> = (0..64).collect();
-    assert_eq!(session.claim(&every_shard, 0, ALL).await.unwrap().len(), 2);
+    assert_eq!(claim_shards(&mut session, &every_shard, ALL_ROWS).await.len(), 2);
 }
 
 #[tokio::test]
 async fn explain_and_redrive_commands_pick_the_parked_row_if_two_rows_have_the_same_id() {
     let (database, _) = with_a_shared_id("b").await;
     database.execute("update outbox set parked_at = now() where aggregate_id = 'b'").await;
-    let (mut client, decider) = (database.client().await, outbox::Decider { who: "a test", why: "" });
-    assert_eq!(outbox::explain(&mut client, 1).await.unwrap().unwrap().state, "parked");
-    let redriven = outbox::decide(&mut client, outbox::Action::Redrive, 1, decider, false).await.unwrap();
+    let (mut client, decider) = (database.client().await, database::Decider { who: "a test", why: "" });
+    assert_eq!(outbox::admin::explain(&mut client, 1).await.unwrap().unwrap().state, "parked");
+    let redriven =
+        outbox::admin::decide(&mut client, outbox::admin::Action::Redrive, 1, decider, false).await.unwrap();
     assert_eq!(redriven.aggregate_id, "b");
 }

@@ -1,6 +1,10 @@
 //! Tests of concurrent operations on the replication slot.
 
-use outbox::{Decider, Mode, SlotState, check_stream, migrations, set_mode, setup_stream};
+use database::Decider;
+use outbox::{
+    cdc::{Mode, SlotState, check_stream, set_mode, setup_stream},
+    migrations,
+};
 use testkit::until;
 
 const DECIDER: Decider<'_> = Decider { who: "a test", why: "to see what happens" };

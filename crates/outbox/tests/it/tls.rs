@@ -4,7 +4,11 @@
 use std::path::Path;
 
 use openssl::{pkey::PKey, rsa::Rsa};
-use outbox::{Leader, StreamStart, internal::connect_for_relay as connect, migrations, setup_stream};
+use outbox::{
+    cdc::{Leader, StreamStart, setup_stream},
+    connection::connect_for_relay as connect,
+    migrations,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use testkit::{Server, TestDatabase, session_options};
 use tokio_postgres::Client;

@@ -1,7 +1,11 @@
-//! Tests an upgrade beside running writers.
+//! Tests an upgrade beside running writers, and the check that an outbox is upgraded.
 
 use futures::future::join_all;
-use outbox::{install, migrations};
+use outbox::{
+    Error,
+    install::{install, require_current},
+    migrations,
+};
 use tokio_util::sync::CancellationToken;
 
 const JSON: &str = "select outbox_append(pg_backend_pid()::text, 't', '1')";
@@ -34,4 +38,33 @@ async fn upgrade_from_1_3_rolls_back_no_writer() {
     };
 
     tokio::join!(join_all([[JSON, BYTES], [BYTES, JSON]].repeat(3).into_iter().map(write)), upgrade);
+}
+
+#[tokio::test]
+async fn schema_check_fails_only_for_an_old_outbox_even_without_its_history() {
+    let all = migrations("shop");
+    let database = testkit::database_without_template(Vec::new()).await;
+    let client = database.client().await;
+    let is_outdated = async || match require_current(&client).await {
+        Err(Error::Outdated) => true,
+        checked => checked.map(|()| false).unwrap(),
+    };
+    let rename =
+        async |from: &str, to: &str| database.execute(&format!("alter table {from} rename to {to}")).await;
+    assert!(!is_outdated().await, "there is no outbox");
+
+    let old = all.iter().take_while(|migration| migration.name != "outbox_0030_stream_gaps").count();
+    install(&client, &all[..old], None).await.unwrap();
+    assert!(is_outdated().await);
+    rename("outbox_migrations", "hidden").await;
+    assert!(is_outdated().await, "the catalog shows the old version");
+    rename("hidden", "outbox_migrations").await;
+
+    install(&client, &all[..all.len() - 1], None).await.unwrap();
+    assert!(is_outdated().await, "the last migration is missing");
+    install(&client, &all, None).await.unwrap();
+    database.execute("insert into outbox_migrations values ('outbox_9999_later', 0)").await;
+    assert!(!is_outdated().await, "the schema is newer");
+    rename("outbox_migrations", "hidden").await;
+    assert!(!is_outdated().await, "the catalog shows the current version");
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::{TryStreamExt, future::join_all, stream};
-use outbox::{NewEvent, Wake, append, migrations, notify};
+use outbox::{NewEvent, Wake, append_already_locked, migrations, wake::notify};
 use sea_orm::{DatabaseConnection, TransactionTrait};
 use testkit::TestDatabase;
 use tokio::task::JoinHandle;
@@ -61,7 +61,7 @@ async fn write(pool: &DatabaseConnection, wake: &Wake) {
                 payload: serde_json::json!({}),
                 headers: BTreeMap::new(),
             };
-            append(&tx, event).await.unwrap();
+            append_already_locked(&tx, vec![event]).await.unwrap();
             tx.commit().await.unwrap();
             wake.wake();
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use outbox::internal::connect_with_check_interval;
+use outbox::connection::connect_with_check_interval;
 use testkit::{Proxy, Replies};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -88,7 +88,7 @@ async fn append_once_function_stores_exactly_one_event_when_the_call_is_retried(
     // The role is named brew, so its default search path would hide a missing `brew.`.
     database.execute(&format!("alter database {} set search_path = public", database.name())).await;
     let (first, retry) = (database.client().await, database.client().await);
-    outbox::install(&first, &migrations("shop"), Some("brew")).await.unwrap();
+    outbox::install::install(&first, &migrations("shop"), Some("brew")).await.unwrap();
     first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();
     for end in ["commit", "rollback"] {
         let append = format!("select append_once('{end}', '{end}', 't', '{{}}')");
