@@ -5,6 +5,7 @@ use brew_outbox::{Consumer, Event, Failure, KafkaOptions, Message, Relay, consum
 
 const TOPIC: &str = "library.loans";
 
+#[allow(unreachable_pub, reason = "SeaORM derives public items from the model")]
 mod loan {
     use brew_outbox::sea_orm::{self, entity::prelude::*};
     #[sea_orm::model]

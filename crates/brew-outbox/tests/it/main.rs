@@ -148,7 +148,9 @@ fn each_database_driver_feature_needs_at_most_15_crates_besides_the_driver() {
 
 #[test]
 fn rust_library_guide_contains_an_exact_copy_of_the_example_program() {
-    let example = include_str!("../../examples/library.rs");
+    // Only this workspace's lints need the attribute.
+    let lines = include_str!("../../examples/library.rs").split_inclusive('\n');
+    let example: String = lines.filter(|line| !line.starts_with("#[allow(")).collect();
     assert!(example.lines().count() <= 50);
-    assert!(include_str!("../../../../docs/outbox/rust.md").contains(example));
+    assert!(include_str!("../../../../docs/outbox/rust.md").contains(&example));
 }

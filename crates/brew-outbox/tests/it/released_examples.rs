@@ -3,6 +3,7 @@
 #![expect(dead_code, reason = "the code is only compiled")]
 
 #[path = "../../../../dev/compat/fixtures/1fbac7d6/library.rs"]
+#[allow(unreachable_pub, reason = "SeaORM derives public items from the model")]
 mod library;
 
 use std::time::Duration;
