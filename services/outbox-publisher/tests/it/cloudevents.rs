@@ -23,7 +23,7 @@ async fn cloudevents_setting_adds_the_cloudevents_headers_in_every_mode() {
         stage.finish([publisher]).await;
 
         let [plain, first, second] = testkit::read(&stage.topic).await.try_into().unwrap();
-        assert!(plain.headers.iter().all(|(name, _)| !name.starts_with("ce_")));
+        assert!(plain.headers.iter().all(|header| !header.name.starts_with("ce_")));
         assert_eq!(
             (first.header("ce_source"), second.header("ce_source")),
             (first.header("outbox-source"), Some("/own"))
@@ -36,7 +36,7 @@ async fn cloudevents_setting_adds_the_cloudevents_headers_in_every_mode() {
                     .map(|name| record.header(name))
             );
             assert_eq!(record.header("ce_specversion"), Some("1.0"));
-            assert_eq!(record.headers.iter().filter(|(name, _)| name.starts_with("ce_")).count(), 6);
+            assert_eq!(record.headers.iter().filter(|header| header.name.starts_with("ce_")).count(), 6);
         }
     }
 }

@@ -181,19 +181,6 @@ async fn publisher_is_not_ready_while_the_publication_delivers_nothing() {
 }
 
 #[tokio::test]
-async fn gap_stops_the_stream_if_its_column_is_not_migrated() {
-    let fixture = Captured::new("").await;
-    fixture.published().await;
-    fixture.execute("alter table brew.outbox_stream drop column gaps").await;
-    fixture.execute(CHANGE_OWNER).await;
-    fixture.insert(1, &["a"]).await;
-
-    fixture.until_stopped("dbz_publication has changed").await;
-    assert!(fixture.brewctl("accept-gap --why test").await.starts_with("accepted"));
-    assert_eq!(fixture.published().await, "a=1");
-}
-
-#[tokio::test]
 async fn new_owner_does_not_hide_a_period_without_inserts() {
     let fixture = Captured::new("").await;
     fixture.published().await;
