@@ -6,7 +6,7 @@
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     if let [length, messages @ ..] = data
         && let Some((relation, insert)) = messages.split_at_checked(usize::from(*length))
-        && let Some(change) = outbox::decode_pair(relation, insert)
+        && let Some(change) = outbox::cdc::decode_pair(relation, insert)
     {
         let row = change.row();
         assert!(row.aggregate_id.len() + row.topic.len() + row.payload.len() < insert.len());

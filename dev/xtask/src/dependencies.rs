@@ -7,35 +7,33 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 /// Each crate, and the workspace crates that it may depend on. A crate that is not listed may depend on none.
 const ALLOWED: &[(&str, &str)] = &[
     ("auth", "credentials settings telemetry"),
-    ("brew-console", "auth brew-outbox database events messaging operations outbox proto telemetry"),
-    ("brew-outbox", "database events inbox messaging outbox relay runtime telemetry"),
+    (
+        "brew-console",
+        "auth brew-outbox database events inbox messaging operations outbox outbox-publisher proto telemetry",
+    ),
+    ("brew-outbox", "database events inbox messaging outbox relay telemetry"),
     (
         "cli",
-        "auth brew-console cli-common database events lab local-dev messaging operations outbox proto runtime \
-         settings telemetry",
+        "auth brew-console database events inbox inbox-receiver lab local-dev messaging operations outbox \
+         outbox-publisher proto runtime settings telemetry",
     ),
-    ("cli-common", "database events handler-protocol inbox messaging operations settings telemetry"),
     ("credentials", "telemetry"),
     ("database", "credentials telemetry"),
-    ("handler-protocol", "events messaging"),
     ("inbox", "database events telemetry"),
-    (
-        "lab",
-        "cli-common database events inbox local-dev messaging operations order-service outbox proto telemetry",
-    ),
-    ("local-dev", "cli-common database events messaging operations telemetry"),
+    ("lab", "database events inbox local-dev messaging operations order-service outbox proto telemetry"),
+    ("local-dev", "database events inbox messaging operations settings telemetry"),
     ("messaging", "credentials events telemetry"),
     ("operations", "database events inbox messaging outbox proto telemetry"),
     ("outbox", "database events telemetry"),
-    ("recovery", "database events inbox messaging outbox telemetry"),
     ("relay", "database events messaging outbox runtime telemetry"),
     ("runtime", "telemetry"),
-    (
-        "shop-service",
-        "auth brew-outbox database events inbox messaging outbox proto recovery runtime settings telemetry",
-    ),
-    ("testkit", "database events inbox messaging outbox relay runtime telemetry"),
+    ("shop-service", "auth brew-outbox database events inbox messaging outbox proto runtime telemetry"),
+    ("testkit", "database events messaging outbox relay"),
 ];
+
+/// The crates that work without the coffee shop. Only their tests may use its events.
+const PRODUCT: &[&str] =
+    &["brew-outbox", "inbox", "inbox-receiver", "messaging", "outbox", "outbox-publisher", "relay"];
 
 pub(crate) fn check(metadata: &Metadata) -> Vec<String> {
     let workspace: BTreeSet<&str> = metadata.packages.iter().map(|package| package.name.as_str()).collect();
@@ -62,6 +60,10 @@ fn check_package(package: &Package, workspace: &BTreeSet<&str>, services: &BTree
             "{path}: the package is `{name}`, but its folder is `{folder}`; give both the same name"
         ));
     }
+    if PRODUCT.contains(&name) && enables_shop_events(package) {
+        problems.push(format!("{path}: enable the feature `shop` of `events` only in [dev-dependencies]"));
+    }
+
     let allowed = ALLOWED.iter().find(|(from, _)| *from == name).map_or("", |(_, to)| to);
     for dependency in &package.dependencies {
         let to = dependency.name.as_str();
@@ -83,4 +85,14 @@ fn check_package(package: &Package, workspace: &BTreeSet<&str>, services: &BTree
         }
     }
     problems
+}
+
+fn enables_shop_events(package: &Package) -> bool {
+    let in_dependency = package.dependencies.iter().any(|dependency| {
+        dependency.name == "events"
+            && dependency.kind != DependencyKind::Development
+            && dependency.features.iter().any(|feature| feature == "shop")
+    });
+    let in_feature = package.features.values().flatten().any(|feature| feature.ends_with("/shop"));
+    in_dependency || in_feature
 }

@@ -20,7 +20,7 @@ const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
         texts: &["client.transaction()"],
         inside: &["/src/"],
-        except: &["database/src/session.rs", "dev/lab/", "cli-common/src/selftest/", "crash_lab"],
+        except: &["database/src/session.rs", "dev/lab/", "crash_lab"],
         why: "use `database::session::begin`, which does not inherit the database's defaults",
     },
     Forbidden {
@@ -42,10 +42,11 @@ const FORBIDDEN: &[Forbidden] = &[
         except: &[
             "main.rs",
             "crates/cli/",
-            "crates/cli-common/",
             "crates/local-dev/",
             "inbox-receiver/",
-            "shop-service/src/program.rs",
+            "crates/shop-service/",
+            "-service/src/serve.rs",
+            "-service/tests/",
         ],
         why: "libraries have typed errors; only programs use anyhow",
     },
@@ -59,7 +60,7 @@ const FORBIDDEN: &[Forbidden] = &[
         texts: &["\"brew.orders", "\"brew.inventory", "\"brew.payments"],
         inside: &["/src/"],
         except: &["crates/events/", "crates/proto/"],
-        why: "use the constants in `events::shop::topic`",
+        why: "use the constants in `events::topic`",
     },
     Forbidden { texts: &["TODO", "FIXME"], inside: &["/"], except: &[], why: "finish it, or open an issue" },
 ];
@@ -75,7 +76,6 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
         let path = file.strip_prefix(root).unwrap_or(&file).to_string_lossy().into_owned();
         if path.ends_with(".rs") {
             check_rust(&path, &text, &mut problems);
-            problems.extend(crate::shop_names::check(&path, &text));
         }
         if path.ends_with("Cargo.toml") {
             check_manifest(&path, &text, &mut problems);

@@ -5,7 +5,6 @@ mod dependencies;
 mod features;
 mod files;
 mod shell_blocks;
-mod shop_names;
 mod unit_tests;
 
 use std::process::ExitCode;
