@@ -188,6 +188,8 @@ services:
     environment:
       <<: *service-env
       BREW__KAFKA__BROKERS: kafka:9092
+      # Nothing is published while a topic has another partition count, because its keys would lose their order.
+      BREW__KAFKA__TOPIC_PARTITIONS: brew.orders.v1=6,brew.inventory.v1=6,brew.payments.v1=6
       BREW__SOURCES__ORDERS__URL: postgres://outbox_publisher:${BREW_OUTBOX_PUBLISHER_PASSWORD}@postgres:5432/order_service
       BREW__SOURCES__INVENTORY__URL: postgres://outbox_publisher:${BREW_OUTBOX_PUBLISHER_PASSWORD}@postgres:5432/inventory_service
       BREW__SOURCES__PAYMENTS__URL: postgres://outbox_publisher:${BREW_OUTBOX_PUBLISHER_PASSWORD}@postgres:5432/payment_service
