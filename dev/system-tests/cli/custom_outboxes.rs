@@ -1,6 +1,6 @@
 //! Tests of the `brewctl` operator commands on a user's own outboxes, inboxes and topics instead of the shop's.
 
-use messaging::{DeadLetters, Received};
+use messaging::{Received, dead_letter::DeadLetters};
 use serde_json::Value;
 
 use crate::harness::{BREW, Lab};
@@ -46,14 +46,8 @@ async fn brewctl_commands_work_on_outboxes_outside_the_shop() {
 
     let name = uuid::Uuid::new_v4().to_string();
     brew(&format!("topics {config} --topic {name} --consumer {name}"), &[]).await.unwrap();
-    let record = Received {
-        topic: name.clone(),
-        partition: 0,
-        offset: 0,
-        key: b"Dune".into(),
-        payload: b"{".into(),
-        headers: vec![],
-    };
+    let record =
+        Received { topic: name.clone(), key: b"Dune".into(), payload: b"{".into(), ..Received::default() };
     DeadLetters::new(&kafka, &name).write(&mut vec![(&record, "unreadable".to_owned())]).await.unwrap();
     assert_eq!(json(&format!("dlq list --of {name}"), &single).await[0]["key"], "Dune");
 
@@ -93,7 +87,7 @@ async fn outbox_status_omits_idle_outboxes_from_a_long_list() {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;
     for schema in (10..32).map(|n| format!("t{n}")) {
-        outbox::install(&client, &outbox::migrations(&schema), Some(&schema)).await.unwrap();
+        outbox::install::install(&client, &outbox::migrations(&schema), Some(&schema)).await.unwrap();
     }
     database.execute("select t17.outbox_append('a', 't', '1')").await;
     let status = format!("outbox status --url {}?schema=t*", database.url);
@@ -114,8 +108,8 @@ async fn brewctl_suggests_adding_the_outbox_schema_to_a_database_url_that_lacks_
     let Some(server) = testkit::Server::if_any().await else { return };
     let database = server.database(Vec::new()).await;
     let client =
-        outbox::internal::connect_for_command(&format!("{}?schema=box", database.url)).await.unwrap();
-    outbox::install(&client, &outbox::migrations("loans"), Some("box")).await.unwrap();
+        outbox::connection::connect_for_command(&format!("{}?schema=box", database.url)).await.unwrap();
+    outbox::install::install(&client, &outbox::migrations("loans"), Some("box")).await.unwrap();
     let error = brew("outbox status", &[("DATABASE_URL", &database.url)]).await.unwrap_err();
     assert!(error.contains("add ?schema=box to DATABASE_URL"), "{error}");
 }
@@ -128,7 +122,7 @@ async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_th
     for name in ["order_service", "payment_service"] {
         plain.execute(&format!("create database {name}")).await;
         let database = testkit::TestDatabase { url: plain.url.replace(plain.name(), name) };
-        outbox::install(&database.client().await, &outbox::migrations("own"), None).await.unwrap();
+        outbox::install::install(&database.client().await, &outbox::migrations("own"), None).await.unwrap();
         databases.push(database);
     }
     let [orders, payments] = &databases[..] else { unreachable!() };
@@ -153,10 +147,10 @@ async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_th
 async fn of_option_takes_each_name_of_a_tenant_unless_two_tenants_share_it() {
     let database = testkit::database(Vec::new()).await;
     for (schema, name) in [("tenant_a", "default-tenant-a"), ("tenant_b", "copied"), ("tenant_c", "copied")] {
-        let client = outbox::internal::connect_for_command(&format!("{}?schema={schema}", database.url))
+        let client = outbox::connection::connect_for_command(&format!("{}?schema={schema}", database.url))
             .await
             .unwrap();
-        outbox::install(&client, &outbox::migrations(name), Some(schema)).await.unwrap();
+        outbox::install::install(&client, &outbox::migrations(name), Some(schema)).await.unwrap();
     }
     let url = format!("{}?schema=tenant_*", database.url);
     let pause =

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use brew_outbox::{Consumer, Message, consumer::each};
 use events::{header, topic};
-use messaging::{Headers, KafkaOptions, Producer, Record};
+use messaging::{Headers, KafkaOptions, Record, producer::Producer};
 use serde_json::Value;
 
 use crate::harness::Lab;
@@ -94,7 +94,7 @@ async fn produce_unreadable_record(lab: &Lab) {
         .with(header::OUTBOX_SOURCE, "order-service")
         .with(header::EVENT_ID, "01890a5d-ac96-774b-bcce-b302099a8057")
         .with(header::EVENT_TYPE, "order.created");
-    let record = Record { topic: topic::ORDERS, key: b"order-7", payload: b"{\x1b[2J", headers };
+    let record = Record::new(topic::ORDERS, b"order-7", b"{\x1b[2J", headers);
     let mut producer = Producer::connect(&kafka, "test", timeout).await.unwrap();
     let sent = producer.send(vec![record], tokio::time::Instant::now() + timeout).await;
     assert!(sent.acks[0].is_some(), "{sent:?}");

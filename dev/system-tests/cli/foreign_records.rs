@@ -3,10 +3,7 @@
 
 use brew_outbox::consumer::{Consumer, Failure, Message, each};
 use fastrand::Rng;
-use messaging::{
-    Group, Headers, Offsets, RangeReader, Record,
-    internal::{Exact, Verbatim},
-};
+use messaging::{Headers, Offsets, Received, Record, group::Group, reader::RangeReader};
 use serde_json::Value;
 
 use crate::harness::BREW;
@@ -30,26 +27,27 @@ fn bytes(rng: &mut Rng, topic: &str) -> Option<Vec<u8>> {
 fn record<'a>(rng: &mut Rng, topic: &'a str) -> Record<'a> {
     let key = bytes(rng, topic);
     let value = bytes(rng, topic);
-    let mut headers = Headers::from(Exact {
-        partition: Some(rng.usize(..6)),
-        has_null_key: key.is_none(),
-        has_null_value: value.is_none(),
-        ..Exact::default()
-    });
+    let partition = Some(rng.usize(..6));
+    let mut headers = Headers::default();
     for _ in 0..rng.u8(..12) {
         let known = rng.choice(Vec::from_iter(NAMES.split(' '))).unwrap();
         let name = if rng.bool() { known.into() } else { bytes(rng, topic).unwrap_or_default() };
         headers = headers.with_nullable(name, bytes(rng, topic).as_deref());
     }
-    Record { topic, key: key.unwrap_or_default().leak(), payload: value.unwrap_or_default().leak(), headers }
+    Record {
+        partition,
+        has_null_key: key.is_none(),
+        has_null_value: value.is_none(),
+        ..Record::new(topic, key.unwrap_or_default().leak(), value.unwrap_or_default().leak(), headers)
+    }
 }
 
 /// Reads the records from the offsets `from` on, and moves those offsets to the end.
-async fn read_new(topic: &str, from: &mut Offsets) -> Vec<Verbatim> {
+async fn read_new(topic: &str, from: &mut Offsets) -> Vec<Received> {
     let to = Group::new(&testkit::kafka(), "test").unwrap().ends(&[topic.to_owned()]).await.unwrap();
     let mut reader = RangeReader::new(&testkit::kafka(), topic, from, &to);
     let mut records = Vec::new();
-    while let Some(batch) = reader.next_verbatim().await.unwrap() {
+    while let Some(batch) = reader.next_batch().await.unwrap() {
         records.extend(batch);
     }
     *from = to;
@@ -96,8 +94,8 @@ async fn any_record_passes_through_the_consumer_and_the_commands_unchanged() {
     let copies = read_new(&topic, &mut offsets).await;
     assert_eq!(copies.len(), originals.len());
     for (mut copy, original) in copies.into_iter().zip(originals) {
-        copy.received.offset = copy.first_place().offset;
-        copy.received.headers.pop();
+        copy.offset = copy.first_place().offset;
+        copy.headers.pop();
         assert_eq!(copy, original);
     }
     assert_eq!(brew("dlq list --json").await, "[]\n");

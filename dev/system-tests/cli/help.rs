@@ -43,7 +43,7 @@ async fn help_names_the_right_program_and_the_shops_default_topics() {
 
     for (command, option) in [("migrate", "--app-role"), ("doctor", "--topic")] {
         let help = help(command).await;
-        assert!(help.contains(&format!("Usage: brewctl {command}")), "{help}");
+        assert!(help.contains(&format!("Usage: brew {command}")), "{help}");
         assert!(help.contains("--url <URL>") && help.contains(option), "{help}");
     }
     assert!(help("end-offsets").await.lines().next().unwrap().contains("coffee-shop demo"));

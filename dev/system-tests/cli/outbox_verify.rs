@@ -123,7 +123,7 @@ async fn verify_skips_rows_that_were_published_before_brew_took_over_the_table()
         outbox.topic
     );
     outbox.database.execute(&old).await;
-    outbox::adopt::adopt(&outbox.database.client().await, "loans").await.unwrap();
+    outbox::install::adopt::adopt(&outbox.database.client().await, "loans").await.unwrap();
     assert_eq!(outbox.verify("").await, (Some(2), json!([0, 0, 1, 0])));
     outbox.drain().await;
     outbox.lose(1).await;

@@ -6,7 +6,7 @@
 
 mod cloudevents;
 
-use messaging::{Headers, KafkaOptions, Record, internal::Exact};
+use messaging::{Headers, KafkaOptions, Record};
 use serde_json::Value;
 use testkit::TestDatabase;
 use tokio::process::Command;
@@ -24,8 +24,8 @@ async fn example_inbox() -> TestDatabase {
     database.execute(&format!("alter database {} set search_path = public", database.name())).await;
 
     let url = format!("{}?schema=brew", database.url);
-    let client = outbox::internal::connect_for_command(&url).await.unwrap();
-    outbox::install(&client, &inbox::migrations(), Some("brew")).await.unwrap();
+    let client = outbox::connection::connect_for_command(&url).await.unwrap();
+    outbox::install::install(&client, &inbox::migrations(), Some("brew")).await.unwrap();
     database
 }
 
@@ -34,15 +34,15 @@ async fn topic_with_bad_records(compression: &str) -> String {
     let mut kafka = KafkaOptions { partitions: 1, ..testkit::kafka() };
     kafka.client.insert("compression_type".to_owned(), compression.into());
     let topic = testkit::topic(&kafka, None).await;
-    let nulls = Headers::from(Exact { has_null_key: true, has_null_value: true, ..Exact::default() });
-    let headers = [
-        Headers::default().with("event-id", "1"),
-        nulls.with_nullable("event-id", None).with("__proto__", "").with("constructor", ""),
-        Headers::default().with_nullable(b"\xff", Some(b"\xff")),
+    let record = |headers| Record::new(&topic, b"\xff", br#"{"id": "forbidden"}"#, headers);
+    let odd_names =
+        Headers::default().with_nullable("event-id", None).with("__proto__", "").with("constructor", "");
+    let records = vec![
+        record(Headers::default().with("event-id", "1")),
+        Record { has_null_key: true, has_null_value: true, ..record(odd_names) },
+        record(Headers::default().with_nullable(b"\xff", Some(b"\xff"))),
     ];
-    let record =
-        |headers| Record { topic: &topic, key: b"\xff", payload: br#"{"id": "forbidden"}"#, headers };
-    testkit::send(&kafka, headers.map(record).into()).await;
+    testkit::send(&kafka, records).await;
     topic
 }
 
@@ -110,14 +110,10 @@ async fn assert_child_waits_for_its_parent(folder: &str, command: &[&str], compr
     kafka.client.insert("compression_type".to_owned(), compression.into());
     let topic = testkit::topic(&kafka, None).await;
     let send = async |id: &str, partition| {
-        let headers =
-            Headers::from(Exact { partition: Some(partition), ..Exact::default() }).with("event-id", id);
+        let headers = Headers::default().with("event-id", id);
         let payload = format!(r#"{{"id": "{id}"}}"#);
-        testkit::send(
-            &kafka,
-            vec![Record { topic: &topic, key: b"a", payload: payload.as_bytes(), headers }],
-        )
-        .await;
+        let record = Record::new(&topic, b"a", payload.as_bytes(), headers);
+        testkit::send(&kafka, vec![Record { partition: Some(partition), ..record }]).await;
     };
 
     send("child", 0).await;

@@ -13,7 +13,7 @@ const CREATE_ROLES: &str = "
     end $$";
 
 #[derive(Clone, Copy)]
-pub enum Mistake {
+pub(crate) enum Mistake {
     /// Adds a required column to this table.
     Migration(&'static str),
     /// Refuses the updates of `rows` with the SQLSTATE `code`.
@@ -36,7 +36,7 @@ pub enum Mistake {
 
 impl Mistake {
     /// A superuser needs no grants, so for [`Self::Grant`] the service gets the role of a production deployment.
-    pub async fn prepare(self, shop: &mut Shop, service: &'static str) {
+    pub(crate) async fn prepare(self, shop: &mut Shop, service: &'static str) {
         let Self::Grant(_) = self else { return };
         let url = shop.database(service).url;
         shop.admin.execute(CREATE_ROLES).await;
@@ -51,7 +51,7 @@ impl Mistake {
     }
 
     /// Returns the session of whoever has made the mistake.
-    pub async fn make(self, shop: &Shop, service: &str) -> Client {
+    pub(crate) async fn make(self, shop: &Shop, service: &str) -> Client {
         let session = shop.database(service).client().await;
         match self {
             Self::Migration(table) => {
@@ -89,7 +89,7 @@ impl Mistake {
         session
     }
 
-    pub async fn undo(self, shop: &Shop, service: &str, session: &Client) {
+    pub(crate) async fn undo(self, shop: &Shop, service: &str, session: &Client) {
         let sql = match self {
             Self::Migration(table) => format!("alter table {table} drop barista"),
             Self::Trigger { .. } => "drop function refuse cascade".to_owned(),

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Selects the orders that were placed before the mistake.
-pub const EARLIER: &str = "id <= :last_earlier_id";
+pub(crate) const EARLIER: &str = "id <= :last_earlier_id";
 const ALL: &str = "true";
 
 const RATE: u32 = 20;
@@ -22,18 +22,18 @@ const LONG_RATE: u32 = 8;
 const DURATION: Duration = Duration::from_secs(40);
 const MAX_UNTOUCHED_MS: i64 = 10_000;
 
-pub const HELD_OFFSET: Finding = Finding { text: "retrying events", limit: Duration::from_mins(2) };
-pub const STALLED_PIPELINE: Finding =
+pub(crate) const HELD_OFFSET: Finding = Finding { text: "retrying events", limit: Duration::from_mins(2) };
+pub(crate) const STALLED_PIPELINE: Finding =
     Finding { text: "timeouts are suspended", limit: Duration::from_mins(2) };
-pub const STUCK_ORDER: Finding = Finding { text: "is stuck", limit: Duration::from_mins(5) };
+pub(crate) const STUCK_ORDER: Finding = Finding { text: "is stuck", limit: Duration::from_mins(5) };
 
 #[derive(Clone, Copy)]
-pub struct Finding {
+pub(crate) struct Finding {
     text: &'static str,
     limit: Duration,
 }
 
-pub struct Case {
+pub(crate) struct Case {
     service: &'static str,
     mistake: Mistake,
     /// A condition on order-service's `orders`.
@@ -46,7 +46,7 @@ pub struct Case {
 
 impl Case {
     /// A mistake that touches every order.
-    pub fn new(service: &'static str, mistake: Mistake) -> Self {
+    pub(crate) fn new(service: &'static str, mistake: Mistake) -> Self {
         Self {
             service,
             mistake,
@@ -58,23 +58,23 @@ impl Case {
         }
     }
 
-    pub fn touching(self, touched: &'static str) -> Self {
+    pub(crate) fn touching(self, touched: &'static str) -> Self {
         Self { touched, may_make_dead_letters: !matches!(self.mistake, Mistake::RowLock(_)), ..self }
     }
 
-    pub fn without_dead_letters(self) -> Self {
+    pub(crate) fn without_dead_letters(self) -> Self {
         Self { may_make_dead_letters: false, ..self }
     }
 
-    pub fn for_two_minutes(self) -> Self {
+    pub(crate) fn for_two_minutes(self) -> Self {
         Self { duration: Duration::from_mins(2), rate: LONG_RATE, ..self }
     }
 
-    pub fn until_status_reports(self, finding: Finding) -> Self {
+    pub(crate) fn until_status_reports(self, finding: Finding) -> Self {
         Self { finding: Some(finding), rate: LONG_RATE, ..self }
     }
 
-    pub async fn check(self) {
+    pub(crate) async fn check(self) {
         let mut shop = Shop::open().await;
         self.mistake.prepare(&mut shop, self.service).await;
         shop.mix(RATE, 2).await;

@@ -72,8 +72,6 @@ const ROUTES: &[(&str, [u16; 6])] = &[
     ("POST /api/v1/actions", [401, 401, 401, 403, 403, 200]),
     ("GET /find", [401, 401, 401, 403, 403, 200]),
     ("GET /failures", [401, 401, 401, 403, 403, 200]),
-    ("POST /failures/rows", [401, 401, 401, 403, 403, 303]),
-    ("POST /failures/dead-letters", [401, 401, 401, 403, 403, 400]),
     ("POST /failures/consumer", [401, 401, 401, 403, 403, 422]),
     ("POST /failures/outbox", [401, 401, 401, 403, 403, 303]),
     ("GET /metrics", [401, 401, 401, 403, 403, 200]),

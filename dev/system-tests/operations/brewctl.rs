@@ -7,7 +7,7 @@ use crate::shop::BREW;
 
 /// Runs `brewctl` with `arguments`, which are split at spaces. Returns the standard output as `Ok` for exit code 0, and
 /// all output as `Err` for exit code 1. Panics on any other exit code.
-pub async fn brewctl(database: &TestDatabase, arguments: &str) -> Result<String, String> {
+pub(crate) async fn brewctl(database: &TestDatabase, arguments: &str) -> Result<String, String> {
     let kafka = testkit::kafka();
     let settings = [("DATABASE_URL", database.url.as_str()), ("KAFKA_BROKERS", kafka.brokers.as_str())];
     let run = run_to_end(BREW, &arguments.split(' ').collect::<Vec<_>>(), &settings).await;
@@ -20,7 +20,7 @@ pub async fn brewctl(database: &TestDatabase, arguments: &str) -> Result<String,
 }
 
 /// Runs a command that prints a list with `--json`, and returns the text field `field` of each item.
-pub async fn listed(database: &TestDatabase, arguments: &str, field: &str) -> Vec<String> {
+pub(crate) async fn listed(database: &TestDatabase, arguments: &str, field: &str) -> Vec<String> {
     let output = brewctl(database, &format!("{arguments} --json")).await.unwrap();
     let items: Vec<Value> = serde_json::from_str(&output).unwrap();
     items.iter().map(|item| item[field].as_str().unwrap().to_owned()).collect()

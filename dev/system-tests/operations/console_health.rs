@@ -129,7 +129,7 @@ async fn every_page_reports_a_consumer_that_has_lag_and_is_not_running() {
         testkit::kafka(),
     );
     let (topic, name) = (testkit::topic(&kafka, None).await, database.name());
-    let group = messaging::Group::new(&kafka, name).unwrap();
+    let group = messaging::group::Group::new(&kafka, name).unwrap();
     append(&database, &topic, 1).await;
     testkit::drain(&database.url, &kafka).await;
     database.execute(&format!("select inbox_accept('{name}', 'the first event')")).await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use events::header;
-use messaging::{Headers, KafkaOptions, Received, Record, admin, internal::Exact};
+use messaging::{Headers, KafkaOptions, Received, Record, admin};
 use testkit::{TestDatabase, run_to_end, until};
 
 use crate::{
@@ -35,7 +35,7 @@ impl Consumer {
         kafka.partitions = 1;
         let topic = testkit::topic(&kafka, Some(&name)).await;
         for key in keys.as_bytes().chunks(1) {
-            let record = Record { topic: &topic, key, payload: b"{}", headers: Headers::default() };
+            let record = Record::new(&topic, key, b"{}", Headers::default());
             testkit::send(&kafka, vec![record]).await;
         }
 
@@ -50,14 +50,14 @@ impl Consumer {
     }
 
     async fn write(&self, key: &str, offset: i64, failed_at: SystemTime, timestamp_ms: Option<i64>) {
-        let headers = Headers::from(Exact { timestamp_ms, ..Exact::default() })
+        let headers = Headers::default()
             .with(header::EVENT_ID, format!("{key}{offset}"))
             .with(header::DEAD_REASON, "a constraint refused it")
             .with(header::DEAD_AT, humantime::format_rfc3339(failed_at).to_string())
             .with(header::DEAD_ORIGIN, format!("{}/0/{offset}", self.topic))
             .with(header::DEAD_CONSUMER, &self.name);
-        let record = Record { topic: &self.dead_letter_topic, key: key.as_bytes(), payload: b"{}", headers };
-        testkit::send(&self.kafka, vec![record]).await;
+        let record = Record::new(&self.dead_letter_topic, key.as_bytes(), b"{}", headers);
+        testkit::send(&self.kafka, vec![Record { timestamp_ms, ..record }]).await;
     }
 
     async fn expire_before(&self, offset: i64) {

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use messaging::DeadLetters;
+use messaging::dead_letter::DeadLetters;
 use serde_json::{Value, json};
 use testkit::{TestDatabase, run_to_end, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -182,12 +182,6 @@ async fn action_changes_only_the_selected_rows_and_a_dry_run_changes_none() {
     assert_eq!(testkit::read(topic).await.len(), 3);
     let trail: Value = serde_json::from_str(&brew(&fixture.database, "audit --json").await).unwrap();
     assert_eq!(column(&trail, "action"), json!(["republish", "discard"]));
-
-    // Scripts may still post the form of version 1.0.0.
-    let form =
-        fixture.console.post("/failures/rows").header("content-type", "application/x-www-form-urlencoded");
-    let fields = format!("source={}&ids=3+&action=discard&confirmed=on&reason=test", fixture.database.name());
-    assert_eq!(form.body(fields).send().await.unwrap().url().query(), Some("discarded=1"));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Tests of `brewctl inbox`, and of `brewctl dlq` on a receiver's database.
 
 use events::header;
-use messaging::{DeadLetters, Group, Received};
+use messaging::{Header, Received, dead_letter::DeadLetters, group::Group};
 use serde_json::Value;
 use testkit::{Behaviour, Handler, run_to_end, until};
 
@@ -25,7 +25,8 @@ async fn hold_key_with_dead_letters(app: &Application) {
         offset,
         key: b"a".to_vec(),
         payload: offset.to_string().into_bytes(),
-        headers: vec![(header::EVENT_ID.to_owned(), format!("a={offset}").into_bytes())],
+        headers: vec![Header::new(header::EVENT_ID, Some(format!("a={offset}").as_bytes()))],
+        ..Received::default()
     });
 
     let mut letters: Vec<_> =
@@ -59,7 +60,6 @@ async fn retry_and_skip_free_their_keys_and_resolve_their_dead_letters() {
     assert_eq!(shown["events"][0]["blocks"], 1, "{shown}");
     let report = brewctl(&app.database, &format!("inbox verify --of {}", app.consumer)).await.unwrap();
     assert!(report.contains("4 waiting"), "{report}");
-    assert!(brewctl(&app.database, "inbox export").await.unwrap_err().contains("has members"));
 
     app.handler.set_behaviour(|_| Behaviour::Apply);
     brewctl(&app.database, "inbox skip --key a --why test").await.unwrap();
@@ -72,7 +72,7 @@ async fn retry_and_skip_free_their_keys_and_resolve_their_dead_letters() {
 }
 
 #[tokio::test]
-async fn discard_imports_the_successors_and_export_turns_them_into_dead_letters_again() {
+async fn discard_imports_the_successors() {
     let app = Application::new().await;
     register(&app).await;
     hold_key_with_dead_letters(&app).await;
@@ -80,12 +80,13 @@ async fn discard_imports_the_successors_and_export_turns_them_into_dead_letters_
     let discard = format!("dlq discard --topic {}.{}.dlq 0:0 0:2 --why test", app.topic, app.consumer);
     brewctl(&app.database, &discard).await.unwrap();
     assert_eq!(status(&app).await["queued"], 2);
+}
 
-    brewctl(&app.database, "inbox export").await.unwrap();
-    let origins = [1, 3].map(|offset| format!("{}/0/{offset}", app.topic));
-    assert_eq!(listed(&app.database, "dlq list", "from").await, origins);
-    assert_eq!(app.database.number("select count(*) from dead_letter_waits").await, 2);
-    assert_eq!(status(&app).await, Value::Null);
+#[tokio::test]
+async fn status_offers_dlq_list_for_an_unregistered_consumer() {
+    let app = Application::new().await;
+    app.database.execute(&format!("select inbox_accept('{}', 'b=1')", app.consumer)).await;
+    hold_key_with_dead_letters(&app).await;
 
     let shown = brewctl(&app.database, "inbox status").await.unwrap();
     assert!(shown.contains(&format!("brewctl dlq list --of {}", app.consumer)), "{shown}");

@@ -58,7 +58,7 @@ async fn redrive_sends_a_parked_row_to_another_topic() {
 #[tokio::test]
 async fn mode_shows_and_sets_the_publish_mode() {
     let database = testkit::database(outbox::migrations("loans")).await;
-    outbox::setup_stream(&database.client().await).await.unwrap();
+    outbox::cdc::setup_stream(&database.client().await).await.unwrap();
 
     for mode in ["cdc", "polling"] {
         brewctl(&database, &format!("outbox mode {mode}")).await.unwrap();

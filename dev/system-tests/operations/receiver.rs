@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use events::header;
-use messaging::{Group, Headers, KafkaOptions, Record, admin};
+use messaging::{Headers, KafkaOptions, Record, admin, group::Group};
 use nix::sys::signal::Signal;
 use testkit::{
     Behaviour, Handler, MARKER, Observer, PostedEvent, Server, Service, TRACEPARENT, TestDatabase,
@@ -18,25 +18,25 @@ use crate::{
     shop::{BREW, program},
 };
 
-pub const RECEIVER: &str = "inbox-receiver";
+pub(crate) const RECEIVER: &str = "inbox-receiver";
 
 /// An application that receives events: a database with an inbox, a handler, and a topic with one partition.
 ///
 /// An event is written as `key=body`, for example `a=1`. That text is also its id, so sending it again is a duplicate.
-pub struct Application {
-    pub database: TestDatabase,
-    pub kafka: KafkaOptions,
-    pub topic: String,
+pub(crate) struct Application {
+    pub(crate) database: TestDatabase,
+    pub(crate) kafka: KafkaOptions,
+    pub(crate) topic: String,
     /// The consumer's name in the inbox, and its Kafka consumer group.
-    pub consumer: String,
-    pub handler: Handler,
+    pub(crate) consumer: String,
+    pub(crate) handler: Handler,
     /// The address at which the receiver serves `/readyz` and `/metrics`.
-    pub admin: String,
+    pub(crate) admin: String,
 }
 
 impl Application {
     /// Starts the handler, but no receiver.
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         Self::on(testkit::database(inbox::migrations()).await).await
     }
 
@@ -50,7 +50,7 @@ impl Application {
     }
 
     /// The environment variables for any command of the receiver.
-    pub fn settings(&self) -> Vec<(&str, &str)> {
+    pub(crate) fn settings(&self) -> Vec<(&str, &str)> {
         vec![
             ("DATABASE_URL", self.database.url.as_str()),
             ("KAFKA_BROKERS", self.kafka.brokers.as_str()),
@@ -62,32 +62,32 @@ impl Application {
     }
 
     /// Starts a receiver. `overrides` take precedence over [`Self::settings`].
-    pub fn start_receiver(&self, overrides: &[(&str, &str)]) -> Service {
+    pub(crate) fn start_receiver(&self, overrides: &[(&str, &str)]) -> Service {
         Service::start(&program(RECEIVER), &[], &[self.settings().as_slice(), overrides].concat())
     }
 
     /// Appends `events` to the topic, in order.
-    pub async fn send(&self, events: &[&str]) {
+    pub(crate) async fn send(&self, events: &[&str]) {
         let records = events.iter().map(|event| {
             let (key, body) = event.split_once('=').unwrap();
             let headers = Headers::default().with(header::EVENT_ID, event);
-            Record { topic: &self.topic, key: key.as_bytes(), payload: body.as_bytes(), headers }
+            Record::new(&self.topic, key.as_bytes(), body.as_bytes(), headers)
         });
         testkit::send(&self.kafka, records.collect()).await;
     }
 
     /// Returns the applied events, sorted by key. Each key's events are in the order in which they were applied.
-    pub async fn applied(&self) -> Vec<String> {
+    pub(crate) async fn applied(&self) -> Vec<String> {
         by_key(self.handler.effects().await)
     }
 
     /// Returns the event of every request, in the same order as [`Self::applied`].
-    pub fn posted(&self) -> Vec<String> {
+    pub(crate) fn posted(&self) -> Vec<String> {
         by_key(self.handler.requests())
     }
 
     /// Removes an applied event's id and effect, as a restore would.
-    pub async fn lose(&self, event: &str) {
+    pub(crate) async fn lose(&self, event: &str) {
         let delete = format!(
             "delete from processed_outbox_ids where event_id = inbox_event_uuid('{event}');
              delete from effects where key || '=' || body = '{event}'"
@@ -96,12 +96,12 @@ impl Application {
     }
 
     /// The offset that the receiver has stored in the application's database.
-    pub async fn stored_offset(&self) -> i64 {
+    pub(crate) async fn stored_offset(&self) -> i64 {
         self.database.number("select coalesce(max(next_offset), 0) from inbox_offsets").await
     }
 
     /// The consumer group's offset in Kafka.
-    pub async fn committed_offset(&self) -> i64 {
+    pub(crate) async fn committed_offset(&self) -> i64 {
         let group = Group::new(&self.kafka, &self.consumer).unwrap();
         let topics = std::slice::from_ref(&self.topic);
         let committed = until("the group's coordinator", async || group.committed(topics).await.ok()).await;
@@ -109,13 +109,13 @@ impl Application {
     }
 
     /// Waits until both the stored and the committed offset have reached `offset`.
-    pub async fn until_offset(&self, offset: i64) {
+    pub(crate) async fn until_offset(&self, offset: i64) {
         until("the stored offset", async || (self.stored_offset().await >= offset).then_some(())).await;
         until("the committed offset", async || (self.committed_offset().await >= offset).then_some(())).await;
     }
 
     /// Waits until the offsets have reached `offset`, and no event waits.
-    pub async fn until_settled(&self, offset: i64) {
+    pub(crate) async fn until_settled(&self, offset: i64) {
         self.until_offset(offset).await;
         let waiting = async || self.database.number("select count(*) from inbox_waiting").await;
         until("the waiting events", async || (waiting().await == 0).then_some(())).await;
@@ -132,7 +132,7 @@ impl Application {
     }
 
     /// Makes the handler answer `status` to the event with this body, and apply all others.
-    pub fn answer(&self, body: &'static str, status: u16) {
+    pub(crate) fn answer(&self, body: &'static str, status: u16) {
         self.handler.set_behaviour(move |event| {
             if event.body == body { Behaviour::Answer(status) } else { Behaviour::Apply }
         });
@@ -294,7 +294,7 @@ async fn doctor_prints_problems_and_their_fixes_as_json() {
 async fn request_has_the_bearer_token_and_the_id_from_the_configured_header() {
     let app = Application::new().await;
     let headers = Headers::default().with("id", "from-debezium").with(header::EVENT_ID, "ignored");
-    testkit::send(&app.kafka, vec![Record { topic: &app.topic, key: b"a", payload: b"1", headers }]).await;
+    testkit::send(&app.kafka, vec![Record::new(&app.topic, b"a", b"1", headers)]).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let (sender, mut requests) = tokio::sync::mpsc::channel(1);
@@ -332,7 +332,7 @@ async fn header_with_an_underscore_also_arrives_under_a_name_without_one() {
     let app = Application::new().await;
     let headers =
         Headers::default().with(header::EVENT_ID, "a=1").with("tenant_id", "7").with("tenant-id", "8");
-    testkit::send(&app.kafka, vec![Record { topic: &app.topic, key: b"a", payload: b"1", headers }]).await;
+    testkit::send(&app.kafka, vec![Record::new(&app.topic, b"a", b"1", headers)]).await;
     let _receiver = app.start_receiver(&[]);
 
     app.until_offset(1).await;
@@ -363,7 +363,7 @@ async fn answers_of_the_handler_are_stored_with_their_events_and_never_logged() 
                 .with(header::EVENT_ID, format!("{key} {MARKER}"))
                 .with(header::TRACEPARENT, TRACEPARENT)
                 .with("customer", MARKER);
-            Record { topic: &app.topic, key: key.as_bytes(), payload: MARKER.as_bytes(), headers }
+            Record::new(&app.topic, key.as_bytes(), MARKER.as_bytes(), headers)
         });
         testkit::send(&app.kafka, records.collect()).await;
     };

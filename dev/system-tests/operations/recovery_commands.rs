@@ -50,7 +50,7 @@ async fn dlq_release_unblocks_an_aggregate_whose_dead_letter_has_expired_from_ka
     shop.start(INVENTORY, &[("BREW__CONSUMER__DEAD_LETTER_AGGREGATES_WAIT", "true")]).await;
     // Simulate a dead letter that Kafka's retention has deleted. The consumer blocks the aggregate's later events until
     // that dead letter is resolved, but Kafka no longer has it.
-    let partition = messaging::partition_of(b"order-1", 6);
+    let partition = messaging::Partitioner::default().partition_of(b"order-1", 6);
     let wait = format!(
         "insert into dead_letter_waits values ('{INVENTORY}', 'brew.orders.v1', 'order-1', {partition}, -1)"
     );

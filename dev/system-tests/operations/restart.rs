@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use events::{Place, header};
-use messaging::{Headers, Producer, Record};
+use messaging::{Headers, Record, producer::Producer};
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
 
@@ -17,7 +17,7 @@ fn dead_letter<'a>(key: &'a [u8], outbox_id: i64, origin: &Place) -> Record<'a> 
         .with(header::DEAD_AT, "2026-01-01T00:00:00Z")
         .with(header::DEAD_ORIGIN, origin.to_string())
         .with(header::DEAD_CONSUMER, "payment-service");
-    Record { topic: "brew.orders.v1.payment-service.dlq", key, payload: b"?", headers }
+    Record::new("brew.orders.v1.payment-service.dlq", key, b"?", headers)
 }
 
 #[tokio::test]
@@ -45,8 +45,7 @@ async fn payment_service_replays_a_backlog_in_batches() {
 #[tokio::test]
 async fn checkpoint_moves_past_old_dead_letters_and_stays_there_after_a_check() {
     let (shop, timeout) = (Shop::open().await, Duration::from_secs(30));
-    let unreadable =
-        Record { topic: "brew.orders.v1", key: b"k", payload: b"?", headers: Headers::default() };
+    let unreadable = Record::new("brew.orders.v1", b"k", b"?", Headers::default());
     let mut producer = Producer::connect(&testkit::kafka(), "test", timeout).await.unwrap();
     assert_eq!(producer.send(vec![unreadable; 20], tokio::time::Instant::now() + timeout).await.why(), None);
     let past_all = "restore_check
@@ -78,7 +77,7 @@ async fn replay_in_several_passes_skips_exactly_the_consumed_dead_letters() {
         assert_eq!(producer.send(letters, tokio::time::Instant::now() + timeout).await.why(), None);
     }
     // The consumer would read the last partition's dead letters again, so the check must replay them.
-    let group = messaging::Group::new(&testkit::kafka(), &shop.group(PAYMENTS)).unwrap();
+    let group = messaging::group::Group::new(&testkit::kafka(), &shop.group(PAYMENTS)).unwrap();
     let ends = group.ends(&["brew.orders.v1".to_owned()]).await.unwrap();
     let consumed =
         ends.iter().map(|(topic, partition, end)| (topic, partition, if partition == 5 { 0 } else { end }));

@@ -209,7 +209,7 @@ async fn shop_keeps_waiting_events_through_a_kill_a_rebalance_and_a_restore() {
     let _replicas = [shop.start_replica(INVENTORY), shop.start_replica(INVENTORY)];
     confirm_more(&shop, 60).await;
     let name = shop.group(INVENTORY);
-    let group = messaging::Group::new(&testkit::kafka(), &name).unwrap();
+    let group = messaging::group::Group::new(&testkit::kafka(), &name).unwrap();
     testkit::until("six members", async || group.members(&name).await.ok().filter(|all| all.len() == 6))
         .await;
 
@@ -308,7 +308,7 @@ async fn running_order_service_recovers_from_a_backup_made_by_the_first_release(
         include_str!("../../../services/order-service/migrations/0006_track_progress.down.sql"),
         include_str!("../../../services/order-service/migrations/0005_create_pipeline_probe.down.sql"),
         include_str!("../../../services/order-service/migrations/0004_never_reuse_numbers.down.sql"),
-        include_str!("../../../crates/recovery/migrations/0001_create_restore_check.down.sql"),
+        include_str!("../../../crates/shop-service/migrations/0001_create_restore_check.down.sql"),
         "delete from seaql_migrations where version ~ '^(recovery|order_service_000[456])';
          update orders set created_at = now() - interval '1 day', answer_due_at = now() - interval '1 day'"
     );

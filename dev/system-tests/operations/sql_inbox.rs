@@ -1,7 +1,7 @@
 //! Tests that `brewctl` and the console recognize a consumer that deduplicates events with the SQL function
 //! `inbox_accept` (the SQL inbox). This must work whether or not the consumer has a dead-letter topic.
 
-use messaging::{DeadLetters, Group};
+use messaging::{dead_letter::DeadLetters, group::Group};
 use serde_json::{Value, json};
 use testkit::run_to_end;
 

@@ -30,8 +30,8 @@ from harness.terminal import Foreground, Terminal, install_programs
 PRODUCTION = "docs/outbox/production.md"
 [ROLES] = (step.script for step in steps(PRODUCTION, "Create the roles and the tokens"))
 INSTALL, START = (step.script for step in steps(PRODUCTION, "Without Kubernetes"))
-[CHANGE_ROLES] = steps("docs/operations/upgrade.md", "From 1.4.0 to 1.5.0")
-[SET_UP_CDC] = steps("docs/operations/configuration.md", "Change data capture")
+[CHANGE_ROLES] = steps("CHANGELOG.md", "1.5.0")
+[SET_UP_CDC] = steps("docs/operations/modes.md", "Change data capture")
 DUMP, RESTORE, _ = steps("docs/operations/recovery.md", "Restore a database")
 [ACCEPT_GAP] = (step for step in steps("docs/outbox/replace-debezium.md") if "accept-gap" in step.script)
 [UNINSTALL] = steps("docs/operations/uninstall.md", "The schema `brew`")

@@ -36,6 +36,22 @@ def test_conflicting_selectors_change_nothing(app: Application, logs: Path, tmp_
     assert app.sql(PAUSED) and not other.sql(PAUSED)
 
 
+def test_disagreeing_variables_allow_a_read_and_refuse_a_change(app: Application, logs: Path) -> None:
+    other = app.enter_context(Application(logs))
+    for one in (app, other):
+        one.sql(f"insert into inbox_consumers (consumer, topics) values ('{one.name}', '{{ratings}}')")
+    app.environment |= {"BREW_OUTBOX_URL": other.url, "BREW_INBOX_URL": other.url}
+
+    for change in ["dlq redrive --all", "inbox pause", "outbox pause"]:
+        assert "and DATABASE_URL select different databases" in app.run(f"brewctl {change}", status=1)
+    for one in (app, other):
+        assert not one.sql(PAUSED) and not one.sql("select paused_at from outbox_control")
+
+    for read in ["outbox status --json", "inbox status --json"]:
+        output = app.run(f"brewctl {read}")
+        assert other.name in output and app.name not in output
+
+
 def test_groups_share_their_verbs(app: Application) -> None:
     app.sql(f"insert into inbox_consumers (consumer, topics) values ('{app.name}', '{{{app.name}}}')")
     app.run(f"brewctl topics --topic {app.name} --consumer {app.name}:{app.name}")

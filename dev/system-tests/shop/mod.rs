@@ -21,36 +21,36 @@ use tonic::{
 };
 use uuid::Uuid;
 
-pub const BREW: &str = env!("CARGO_BIN_EXE_brew");
-pub const ORDERS: &str = "order-service";
-pub const INVENTORY: &str = "inventory-service";
-pub const PAYMENTS: &str = "payment-service";
-pub const GATEWAY: &str = "payment-gateway";
-pub const PUBLISHER: &str = "outbox-publisher";
+pub(crate) const BREW: &str = env!("CARGO_BIN_EXE_brew");
+pub(crate) const ORDERS: &str = "order-service";
+pub(crate) const INVENTORY: &str = "inventory-service";
+pub(crate) const PAYMENTS: &str = "payment-service";
+pub(crate) const GATEWAY: &str = "payment-gateway";
+pub(crate) const PUBLISHER: &str = "outbox-publisher";
 
 /// The shop's database and topic names are fixed, so the shared servers hold one shop at a time.
 static SHARED_SERVERS: Mutex<()> = Mutex::const_new(());
 
-pub struct Shop {
-    pub admin: TestDatabase,
-    pub customers: Customers,
+pub(crate) struct Shop {
+    pub(crate) admin: TestDatabase,
+    pub(crate) customers: Customers,
     brokers: String,
     state: PathBuf,
-    pub addresses: BTreeMap<&'static str, String>,
+    pub(crate) addresses: BTreeMap<&'static str, String>,
     processes: BTreeMap<&'static str, Service>,
     shared: Option<MutexGuard<'static, ()>>,
 }
 
 impl Shop {
     /// Opens a shop on the servers that all tests share.
-    pub async fn open() -> Self {
+    pub(crate) async fn open() -> Self {
         let shared = SHARED_SERVERS.lock().await;
         let mut shop = Self::open_on(testkit::postgres_url(), testkit::kafka().brokers).await;
         shop.shared = Some(shared);
         shop
     }
 
-    pub async fn open_on(url: String, brokers: String) -> Self {
+    pub(crate) async fn open_on(url: String, brokers: String) -> Self {
         let addresses: BTreeMap<_, _> =
             [ORDERS, INVENTORY, PAYMENTS, GATEWAY].map(|name| (name, free_address())).into();
         let channel = Endpoint::from_shared(format!("http://{}", addresses[ORDERS])).unwrap().connect_lazy();
@@ -72,29 +72,29 @@ impl Shop {
         shop
     }
 
-    pub fn database(&self, service: &str) -> TestDatabase {
+    pub(crate) fn database(&self, service: &str) -> TestDatabase {
         let (server, _) = self.admin.url.rsplit_once('/').unwrap();
         TestDatabase { url: format!("{server}/{}", service.replace('-', "_")) }
     }
 
-    pub async fn execute(&self, service: &str, sql: &str) {
+    pub(crate) async fn execute(&self, service: &str, sql: &str) {
         self.database(service).client().await.batch_execute(sql).await.unwrap();
     }
 
     /// Starts or restarts a process. The environment variables in `overrides` take precedence over the ones that this
     /// method sets.
-    pub async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
+    pub(crate) async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
         self.stop(name).await;
         self.processes.insert(name, self.spawn(name, overrides, Stdio::inherit()));
     }
 
     /// Starts one more process of a service. Dropping the result kills it.
-    pub fn start_replica(&self, name: &'static str) -> Service {
+    pub(crate) fn start_replica(&self, name: &'static str) -> Service {
         self.spawn(name, &[("BREW__GRPC__ADDRESS", "127.0.0.1:0")], Stdio::inherit())
     }
 
     /// Like [`Self::start`], but logs warnings to a file, and returns its path.
-    pub async fn start_with_log(&mut self, name: &'static str, overrides: &[(&str, &str)]) -> PathBuf {
+    pub(crate) async fn start_with_log(&mut self, name: &'static str, overrides: &[(&str, &str)]) -> PathBuf {
         self.stop(name).await;
         std::fs::create_dir_all(&self.state).unwrap();
         let path = self.state.join(format!("{name}.log"));
@@ -105,7 +105,7 @@ impl Shop {
 
     /// Each test has its own consumer groups. In a shared group, Kafka would first wait for the sessions of the
     /// previous test's killed consumers to time out.
-    pub fn group(&self, service: &str) -> String {
+    pub(crate) fn group(&self, service: &str) -> String {
         format!("{service}-{}", self.addresses[service])
     }
 
@@ -113,6 +113,10 @@ impl Shop {
         let url = |service| self.database(service).url;
         let mut settings = match name {
             PUBLISHER => vec![
+                (
+                    "BREW__KAFKA__TOPIC_PARTITIONS",
+                    events::topic::ALL.map(|name| format!("{name}=6")).join(","),
+                ),
                 ("BREW__SOURCES__ORDERS__URL", url(ORDERS)),
                 ("BREW__SOURCES__INVENTORY__URL", url(INVENTORY)),
                 ("BREW__SOURCES__PAYMENTS__URL", url(PAYMENTS)),
@@ -143,7 +147,7 @@ impl Shop {
     }
 
     /// Starts `brewctl console` on this shop, and returns the process and its address.
-    pub async fn console(&self, flags: &[&str], overrides: &[(&str, &str)]) -> (Service, String) {
+    pub(crate) async fn console(&self, flags: &[&str], overrides: &[(&str, &str)]) -> (Service, String) {
         let (address, orders) = (free_address(), format!("http://{}", self.addresses[ORDERS]));
         let settings = [
             ("DATABASE_URL", &*self.admin.url),
@@ -159,7 +163,7 @@ impl Shop {
         (console, address)
     }
 
-    pub async fn stop(&mut self, name: &str) {
+    pub(crate) async fn stop(&mut self, name: &str) {
         if let Some(process) = self.processes.remove(name) {
             process.signal(Signal::SIGTERM);
             process.ended().await;
@@ -167,17 +171,17 @@ impl Shop {
     }
 
     /// Waits for the exit, because the process holds its ports until then.
-    pub async fn kill(&mut self, name: &str) {
+    pub(crate) async fn kill(&mut self, name: &str) {
         let process = self.processes.remove(name).unwrap();
         process.signal(Signal::SIGKILL);
         process.ended().await;
     }
 
-    pub fn signal(&self, name: &str, signal: Signal) {
+    pub(crate) fn signal(&self, name: &str, signal: Signal) {
         self.processes[name].signal(signal);
     }
 
-    pub fn peak_resident_mb(&self, name: &str) -> u64 {
+    pub(crate) fn peak_resident_mb(&self, name: &str) -> u64 {
         self.processes[name].peak_resident_mb()
     }
 
@@ -193,12 +197,12 @@ impl Shop {
         command
     }
 
-    pub async fn try_brew(&self, arguments: &str) -> Output {
+    pub(crate) async fn try_brew(&self, arguments: &str) -> Output {
         tokio::process::Command::from(self.command(arguments)).output().await.unwrap()
     }
 
     /// Runs `brew` with the space-separated `arguments`, asserts that it succeeds, and returns its stdout.
-    pub async fn brew(&self, arguments: &str) -> String {
+    pub(crate) async fn brew(&self, arguments: &str) -> String {
         let Output { status, stdout, stderr } = self.try_brew(arguments).await;
         let stdout = String::from_utf8(stdout).unwrap();
         assert!(status.success(), "brew {arguments}: {stdout}{}", String::from_utf8_lossy(&stderr));
@@ -206,7 +210,7 @@ impl Shop {
     }
 
     /// Offers `rate` mixed orders a second, without retrying the rejected ones. Returns the report of `brewctl load`.
-    pub async fn mix(&self, rate: u32, seconds: u64) -> serde_json::Value {
+    pub(crate) async fn mix(&self, rate: u32, seconds: u64) -> serde_json::Value {
         static SEED: AtomicU64 = AtomicU64::new(1);
         let seed = SEED.fetch_add(1, Relaxed);
         let load =
@@ -219,14 +223,14 @@ impl Shop {
 
     /// Offers mixed orders until `wait` ends. A failing event becomes a dead letter only after a later success of its
     /// type, and a rebalance restarts its wait.
-    pub async fn during_mix<T>(&self, rate: u32, wait: impl Future<Output = T>) -> T {
+    pub(crate) async fn during_mix<T>(&self, rate: u32, wait: impl Future<Output = T>) -> T {
         tokio::select! {
             result = wait => result,
             report = self.mix(rate, 3600) => panic!("the load has ended: {report}"),
         }
     }
 
-    pub async fn refuse_connections(&self, service: &str) {
+    pub(crate) async fn refuse_connections(&self, service: &str) {
         let name = service.replace('-', "_");
         let disconnect =
             format!("select pg_terminate_backend(pid) from pg_stat_activity where datname = '{name}'");
@@ -235,14 +239,14 @@ impl Shop {
         self.admin.execute(&disconnect).await;
     }
 
-    pub async fn allow_connections(&self, service: &str) {
+    pub(crate) async fn allow_connections(&self, service: &str) {
         self.admin
             .execute(&format!("alter database {} allow_connections true", service.replace('-', "_")))
             .await;
     }
 
     /// Makes each write to `table` raise an exception if `condition` holds for the row `new`, until [`Self::fix`].
-    pub async fn refuse(&self, service: &str, table: &str, condition: &str) {
+    pub(crate) async fn refuse(&self, service: &str, table: &str, condition: &str) {
         let sql = format!(
             "create or replace function refuse() returns trigger language plpgsql as $$ begin raise 'no milk'; end $$;
              create trigger refuse before insert or update on {table}
@@ -251,45 +255,46 @@ impl Shop {
         self.execute(service, &sql).await;
     }
 
-    pub async fn fix(&self, service: &str) {
+    pub(crate) async fn fix(&self, service: &str) {
         self.execute(service, "drop function refuse cascade").await;
     }
 
     /// The number of dead letters that `service` has written.
-    pub async fn dead_letters(&self, service: &str) -> usize {
+    pub(crate) async fn dead_letters(&self, service: &str) -> usize {
         let kafka = messaging::KafkaOptions::new(&self.brokers);
         let mut count = 0;
         for (topic, _) in operations::shop::CONSUMERS.iter().filter(|(_, consumer)| *consumer == service) {
             let topic = events::topic::dead_letter(topic, service);
-            count += messaging::read_all(&kafka, &topic, Duration::from_secs(30)).await.unwrap().len();
+            count +=
+                messaging::reader::read_all(&kafka, &topic, Duration::from_secs(30)).await.unwrap().len();
         }
         count
     }
 
     /// Runs `select count(*) from {rows}` in the database of `service`.
-    pub async fn count(&self, service: &str, rows: &str) -> i64 {
+    pub(crate) async fn count(&self, service: &str, rows: &str) -> i64 {
         self.database(service).number(&format!("select count(*) from {rows}")).await
     }
 
     /// A repeated request can leave a gap in the ids, so this can exceed the number of orders.
-    pub async fn last_order_id(&self) -> i64 {
+    pub(crate) async fn last_order_id(&self) -> i64 {
         self.database(ORDERS).number("select max(id) from orders").await
     }
 
-    pub async fn await_count(&self, service: &str, rows: &str, expected: i64) {
+    pub(crate) async fn await_count(&self, service: &str, rows: &str, expected: i64) {
         let (client, sql) = (self.database(service).client().await, format!("select count(*) from {rows}"));
         let reached =
             async || (client.query_one(&sql, &[]).await.unwrap().get::<_, i64>(0) == expected).then_some(());
         until(&format!("{expected} of {rows}"), reached).await;
     }
 
-    pub async fn await_final_orders(&self) {
+    pub(crate) async fn await_final_orders(&self) {
         self.await_count(ORDERS, "orders where status in ('pending', 'confirmed')", 0).await;
     }
 
     /// Waits for all orders to finish. Asserts that their number is `orders`, that none was cancelled, and that
     /// `brewctl verify` passes.
-    pub async fn assert_all_complete(&self, orders: i64) {
+    pub(crate) async fn assert_all_complete(&self, orders: i64) {
         self.await_final_orders().await;
         assert_eq!(self.count(ORDERS, "orders where status = 'cancelled'").await, 0, "cancelled orders");
         assert_eq!(self.count(ORDERS, "orders").await, orders);
@@ -297,7 +302,7 @@ impl Shop {
     }
 
     /// Like [`Self::assert_all_complete`] for mixed traffic, in which customers cause some cancellations.
-    pub async fn assert_none_timed_out(&self) {
+    pub(crate) async fn assert_none_timed_out(&self) {
         self.await_final_orders().await;
         assert_eq!(self.count(ORDERS, "orders where cancel_reason = 'timed_out'").await, 0, "timeouts");
         self.brew("verify --wait 60s").await;
@@ -318,11 +323,11 @@ impl Drop for Shop {
 }
 
 #[derive(Clone)]
-pub struct Customers(OrderServiceClient<Channel>);
+pub(crate) struct Customers(OrderServiceClient<Channel>);
 
 impl Customers {
     /// Places an order, retrying with the same idempotency key until the shop accepts it, and returns its id.
-    pub async fn place(&self, sku: &str, token: &str) -> String {
+    pub(crate) async fn place(&self, sku: &str, token: &str) -> String {
         let request = request(sku, token);
         let placed = until("the order to be accepted", async || {
             self.0.clone().place_order(request.clone()).await.ok()
@@ -330,12 +335,12 @@ impl Customers {
         placed.await.into_inner().order.unwrap().order_id
     }
 
-    pub async fn try_place(&self, sku: &str, token: &str) -> Result<(), Status> {
+    pub(crate) async fn try_place(&self, sku: &str, token: &str) -> Result<(), Status> {
         self.0.clone().place_order(request(sku, token)).await.map(drop)
     }
 
     /// Places `orders` valid orders, evenly spread over `duration`.
-    pub async fn load(&self, orders: u32, duration: Duration) -> Vec<String> {
+    pub(crate) async fn load(&self, orders: u32, duration: Duration) -> Vec<String> {
         let mut pace = tokio::time::interval(duration / orders);
         let mut ids = Vec::new();
         pace.tick().await;
@@ -358,7 +363,7 @@ fn request(sku: &str, token: &str) -> PlaceOrderRequest {
 
 /// The path of the program `name`, which Cargo builds beside `brew`.
 /// `SHOP_BREW` selects another build of all programs.
-pub fn program(name: &str) -> String {
+pub(crate) fn program(name: &str) -> String {
     let brew = std::env::var("SHOP_BREW").unwrap_or_else(|_| BREW.to_owned());
     Path::new(&brew).with_file_name(name).display().to_string()
 }

@@ -121,7 +121,7 @@ def test_restore_procedure_publishes_no_cancelled_timer(app: Application) -> Non
     def has_replayed() -> bool:
         if app.try_run(f"brewctl inbox verify --of {app.name}").returncode or app.stored_offsets() < 2:
             return False
-        return not json.loads(app.run("brewctl inbox status --json"))[0]["events"]
+        return not json.loads(app.run(f"brewctl inbox status --json --of {app.name}"))[0]["events"]
 
     app.back_up()
     app.serve(handle)

@@ -19,8 +19,8 @@ async fn example_outbox() -> (TestDatabase, String) {
     database.execute(&format!("alter database {} set search_path = public", database.name())).await;
 
     let url = format!("{}?schema=brew", database.url);
-    let client = outbox::internal::connect_for_command(&url).await.unwrap();
-    outbox::install(&client, &outbox::migrations("ratings"), Some("brew")).await.unwrap();
+    let client = outbox::connection::connect_for_command(&url).await.unwrap();
+    outbox::install::install(&client, &outbox::migrations("ratings"), Some("brew")).await.unwrap();
     (database, url)
 }
 
