@@ -19,13 +19,20 @@ const BREAKS: &[&str] = &[
     "postgres-ca",
     "order.created",
     "PlaceOrder",
+    "brewctl inbox export",
 ];
+
+/// The entries of `BREAKS` that are removed commands. The checks also skip their lines with flags.
+const REMOVED_COMMANDS: &[&str] = &["brewctl inbox export"];
 
 /// `subject` is a line of `commands.txt`, or has the form `COMMAND --json PATH`.
 pub(crate) fn is_listed(subject: &str) -> bool {
     // The fixtures call `brewctl` by its other name, or leave the name out.
     let subject = subject.strip_prefix("brew ").unwrap_or(subject);
-    BREAKS.iter().any(|entry| entry.strip_prefix("brewctl ").unwrap_or(entry) == subject)
+    let (command, _flags) = subject.split_once(" --").unwrap_or((subject, ""));
+    let names = |entry: &&str, line| entry.strip_prefix("brewctl ").unwrap_or(entry) == line;
+    BREAKS.iter().any(|entry| names(entry, subject))
+        || REMOVED_COMMANDS.iter().any(|entry| names(entry, command))
 }
 
 /// Returns the text under a heading, up to the next heading of its level.

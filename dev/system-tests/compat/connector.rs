@@ -2,11 +2,14 @@
 //! record of `cup-1` with one row behind it, and a parked row of `cup-2` that the release could not map.
 
 use serde_json::json;
-use testkit::TestDatabase;
+use testkit::{TestDatabase, until};
 
 use crate::{
-    fixture_path, json_fields,
-    outboxes::{Release, RestoredOutbox, Stored, V1_2, V1_3, V1_4, V1_6, read_topic, restore},
+    BASELINE, fixture_path, json_fields,
+    old_schema::Program,
+    outboxes::{
+        Release, RestoredOutbox, Stored, V1_2, V1_3, V1_4, V1_6, read_topic, restore, start_waiting_publisher,
+    },
 };
 
 /// Version 1.3.0 stores its gap in `connector`, and later versions store theirs in `gaps`.
@@ -51,6 +54,13 @@ async fn finish(release: Release, stored_gaps: usize) {
     let RestoredOutbox { database, mut brew, topic, expected } = restore(release, "connector").await;
     let file = fixture_path(release.commit, "outboxes/connector.properties");
     brew.env.insert("BREW__SOURCES__DEFAULT__DEBEZIUM", file);
+    // The baseline's spill has the current schema.
+    let waiting = match release.commit {
+        BASELINE => None,
+        _ => Some(start_waiting_publisher(&brew, &topic).await),
+    };
+    waiting.iter().for_each(Program::freeze);
+
     brew.run_publisher("migrate").await;
     let causes = gap_causes(&database).await;
     assert_eq!(causes.len(), stored_gaps);
@@ -60,7 +70,14 @@ async fn finish(release: Release, stored_gaps: usize) {
     assert!(causes.iter().all(|cause| accepted.contains(cause)), "{accepted}");
     assert_eq!(gap_causes(&database).await, [""; 0]);
 
-    brew.run_publisher("--exit-when-drained").await;
+    if let Some(publisher) = waiting {
+        publisher.thaw();
+        publisher.until_ready().await;
+        until("the spilled rows", async || (read_topic(&topic).await.len() >= 3).then_some(())).await;
+        publisher.stop().await;
+    } else {
+        brew.run_publisher("--exit-when-drained").await;
+    }
     assert_eq!(published_keys(&topic).await, ["cup-1", "cup-3", "cup-3"]);
     json_fields::check(&brew, release.commit, "connector parked").await;
 

@@ -8,6 +8,7 @@ mod connector;
 mod databases;
 mod json_fields;
 mod maintenance;
+mod old_schema;
 mod outboxes;
 mod receiver;
 mod records;

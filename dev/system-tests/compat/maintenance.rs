@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use outbox::internal::{overdue_partitions, recent_overdue};
+use outbox::maintenance::{overdue_partitions, recent_overdue};
 
 use crate::{
     json_fields,

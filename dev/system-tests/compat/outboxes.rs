@@ -3,12 +3,15 @@
 
 use std::time::Duration;
 
-use messaging::{Producer, Record};
+use messaging::{Record, producer::Producer};
 use serde::Deserialize;
-use testkit::{TestDatabase, run_to_end};
+use testkit::{TestDatabase, run_to_end, until};
 use tokio::time::Instant;
 
-use crate::{Brew, binary, fixture};
+use crate::{
+    Brew, binary, fixture,
+    old_schema::{Program, assert_status_names_migrate},
+};
 
 /// A release that has fixtures of outboxes.
 #[derive(Clone, Copy)]
@@ -54,7 +57,7 @@ async fn produce(topic: &str, records: &[Stored]) {
         let byte = |at| u8::from_str_radix(&value_hex[at..at + 2], 16).unwrap();
         let payload: Vec<u8> = (0..value_hex.len()).step_by(2).map(byte).collect();
         let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
-        let record = Record { topic, key: key.as_bytes(), payload: &payload, headers };
+        let record = Record::new(topic, key.as_bytes(), &payload, headers);
         producer.begin().await.unwrap();
         assert_eq!(producer.send(vec![record], Instant::now() + TIMEOUT).await.failure, None);
         producer.commit(TIMEOUT).await.unwrap();
@@ -98,7 +101,11 @@ pub(crate) async fn read_topic(topic: &str) -> Vec<Stored> {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let records = testkit::read(topic).await.into_iter().map(|record| Stored {
         key: text(record.key),
-        headers: record.headers.into_iter().map(|(name, value)| (name, text(value))).collect(),
+        headers: record
+            .headers
+            .into_iter()
+            .map(|header| (header.name, text(header.value.unwrap_or_default())))
+            .collect(),
         value_hex: record.payload.iter().map(|byte| format!("{byte:02x}")).collect(),
     });
     records.collect()
@@ -118,6 +125,16 @@ async fn finish(release: Release, name: &str) -> TestDatabase {
     assert_eq!(read_topic(&topic).await, expected);
     assert_eq!(brew.json("outbox status").await[0]["pending"], 0);
     database
+}
+
+/// Starts a publisher on the outbox's old schema, and asserts that it waits for `migrate` and publishes nothing.
+pub(crate) async fn start_waiting_publisher(brew: &Brew, topic: &str) -> Program {
+    let before = read_topic(topic).await;
+    let publisher = Program::publisher(brew);
+
+    publisher.assert_waits_for_migrate().await;
+    assert_eq!(read_topic(topic).await, before);
+    publisher
 }
 
 #[tokio::test]
@@ -145,10 +162,22 @@ async fn outbox_converted_from_an_existing_table_keeps_its_old_rows_after_the_up
     }
 }
 
+/// The publisher starts before `migrate`, and must continue by itself.
 #[tokio::test]
 async fn binary_payloads_and_tombstones_are_sent_with_the_same_bytes_after_the_upgrade() {
     for release in [V1_0, V1_1] {
-        finish(release, "binary").await;
+        let RestoredOutbox { database, brew, topic, expected } = restore(release, "binary").await;
+        assert_status_names_migrate(&brew, "schema-drift").await;
+        let publisher = start_waiting_publisher(&brew, &topic).await;
+
+        brew.run_publisher("migrate").await;
+        publisher.until_ready().await;
+        let pending = "select count(*) from outbox where published_at is null";
+        until("no pending row", async || (database.number(pending).await == 0).then_some(())).await;
+        publisher.stop().await;
+
+        assert_eq!(read_topic(&topic).await, expected);
+        brew.run_publisher("doctor").await;
     }
 }
 
@@ -204,7 +233,9 @@ async fn transaction_that_is_open_while_its_bridge_is_upgraded_can_commit() {
     let database = testkit::database(Vec::new()).await;
     database.execute(&fixture(V1_1.commit, "outboxes/bridge.sql")).await;
     let url = format!("{}?schema=box", database.url);
-    outbox::install(&database.client().await, &outbox::migrations("any"), Some("box")).await.unwrap();
+    outbox::install::install(&database.client().await, &outbox::migrations("any"), Some("box"))
+        .await
+        .unwrap();
     let insert = "insert into public.events (cup, size) values ('cup-1', 1)";
     let writer = database.client().await;
     writer.batch_execute(insert).await.unwrap();
@@ -215,7 +246,7 @@ async fn transaction_that_is_open_while_its_bridge_is_upgraded_can_commit() {
     let commit = async {
         let has_functions =
             async || database.number("select count(*) from pg_proc where proname ~ '_event$'").await > 0;
-        testkit::until("the new functions", async || has_functions().await.then_some(())).await;
+        until("the new functions", async || has_functions().await.then_some(())).await;
         writer.batch_execute("commit").await.unwrap();
     };
     let (migrated, ()) = tokio::join!(run_to_end(&publisher, &["migrate"], &env), commit);
@@ -223,7 +254,7 @@ async fn transaction_that_is_open_while_its_bridge_is_upgraded_can_commit() {
     assert_eq!(database.number("select count(*) from box.outbox where topic <> '(unmapped)'").await, 4);
 }
 
-/// The statements are those of "Roll back to 1.1.0" in `docs/operations/older-upgrades.md`.
+/// An operator who rolled back to 1.1.0 may have left a bridged table with a single trigger.
 #[tokio::test]
 async fn bridge_with_the_single_trigger_of_a_rollback_appends_each_row_once() {
     let database = testkit::database(Vec::new()).await;

@@ -3,15 +3,16 @@
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
-use futures::FutureExt;
-use nix::sys::signal::Signal;
+use futures::{FutureExt, future::join_all};
 use serde_json::json;
-use testkit::{Service, free_address, http_get, until};
+use testkit::{free_address, until};
 
 use crate::{
-    BASELINE, Brew, binary, brokers,
+    BASELINE, Brew, brokers,
     databases::{self, GATEWAY, INVENTORY, ORDERS, PAYMENTS, column, database},
-    fixture_path, json_fields, records,
+    fixture_path, json_fields,
+    old_schema::Program,
+    records,
 };
 
 /// The releases whose fixtures include the shop. The others did not change the shop's own tables.
@@ -62,14 +63,26 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     records::load(release).await;
 
     let tables = databases::snapshot().await;
+    let gateway = free_address();
+    let mut services = start_consumers(brew, &gateway);
+    // The baseline's outboxes have the current schema, so a publisher would not wait on them.
+    services.extend((release != BASELINE).then(start_publisher));
+    join_all(services.iter().map(Program::assert_waits_for_migrate)).await;
+    services.iter().for_each(Program::freeze);
+
     // `lab db-init` runs each service's `migrate` command.
     brew.run("lab db-init").await;
+    // Neither the waiting services nor the migrations may have changed a row.
     for table in &tables {
         table.assert_preserved().await;
     }
     json_fields::check(brew, release, "stopped").await;
 
-    let services = start_shop(brew).await;
+    let provider = start_provider(gateway);
+    provider.until_ready().await;
+    services.iter().for_each(Program::thaw);
+    services.extend((release == BASELINE).then(start_publisher));
+    join_all(services.iter().map(Program::until_ready)).await;
     until("orders 9 to 12 finish without an operator", async || {
         let open = "select count(*) from orders where id >= 9 and status in ('pending', 'confirmed')";
         (database(ORDERS).number(open).await == 0).then_some(())
@@ -96,10 +109,7 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     assert_eq!(brew.json("dlq list").await, json!([]));
     assert_eq!(brew.json("outbox parked").await, json!([]));
 
-    for service in services {
-        service.signal(Signal::SIGTERM);
-        assert!(service.ended().await.success());
-    }
+    join_all(services.into_iter().chain([provider]).map(Program::stop)).await;
 }
 
 async fn redrive_parked_row(brew: &Brew) {
@@ -143,10 +153,10 @@ async fn assert_final_states() {
     assert_eq!(database(ORDERS).number("select count(*) from outbox_blocked").await, 0);
 }
 
-/// Starts the five services and points `brew` at them. Pruning of old outbox and inbox rows is turned off. It would
-/// eventually delete the fixtures' rows, whatever the retention period, and `brewctl verify` needs those rows.
-async fn start_shop(brew: &mut Brew) -> Vec<Service> {
-    let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
+/// Starts the three services that consume events, and points `brew` at them. Pruning is off here and in the publisher.
+/// It would eventually delete the fixtures' rows, whatever the retention period, and `brewctl verify` needs those rows.
+fn start_consumers(brew: &mut Brew, gateway: &str) -> Vec<Program> {
+    let (orders, inventory) = (free_address(), free_address());
     brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));
     brew.env.insert("BREW_INVENTORY_SERVICE", format!("http://{inventory}"));
     let consumer = |name: &str, address: String| {
@@ -161,38 +171,37 @@ async fn start_shop(brew: &mut Brew) -> Vec<Service> {
     inventory_settings.push(("BREW__CONSUMER__DEAD_LETTER_AGGREGATES_WAIT", "true".to_owned()));
     let mut payment_settings = consumer(PAYMENTS, free_address());
     payment_settings.push(("BREW__GATEWAY__URL", format!("http://{gateway}")));
-    let gateway_settings = [
+    vec![
+        start("inventory-service", &inventory_settings),
+        start("payment-service", &payment_settings),
+        start("order-service", &consumer(ORDERS, orders)),
+    ]
+}
+
+fn start_provider(address: String) -> Program {
+    let settings = [
         ("BREW__DATABASE__URL", database(GATEWAY).url),
-        ("BREW__HTTP__ADDRESS", gateway),
+        ("BREW__HTTP__ADDRESS", address),
         // The payment token of order-10 makes the provider hang on the first capture. Keep that hang short.
         ("BREW__MISBEHAVE__HANG_MS", "100".to_owned()),
     ];
-    let publisher_settings = [
+    start("payment-gateway", &settings)
+}
+
+fn start_publisher() -> Program {
+    let settings = [
         ("BREW__KAFKA__BROKERS", brokers()),
         ("BREW__SOURCES__ORDERS__URL", database(ORDERS).url),
         ("BREW__SOURCES__INVENTORY__URL", database(INVENTORY).url),
         ("BREW__SOURCES__PAYMENTS__URL", database(PAYMENTS).url),
         ("BREW__UPKEEP__RETENTION_HOURS", "0".to_owned()),
     ];
-    vec![
-        start("payment-gateway", &gateway_settings).await,
-        start("outbox-publisher", &publisher_settings).await,
-        start("inventory-service", &inventory_settings).await,
-        start("payment-service", &payment_settings).await,
-        start("order-service", &consumer(ORDERS, orders)).await,
-    ]
+    start("outbox-publisher", &settings)
 }
 
-/// Starts a service with the settings file of the baseline, and waits until the service is ready.
-async fn start(name: &str, overrides: &[(&str, String)]) -> Service {
+/// Starts a service with the settings file of the baseline.
+fn start(name: &'static str, overrides: &[(&str, String)]) -> Program {
     let file = fixture_path(BASELINE, &format!("settings/{name}.toml"));
-    let admin = free_address();
-    let mut env = vec![("BREW__ADMIN__ADDRESS", admin.as_str()), ("RUST_LOG", "warn")];
-    env.extend(overrides.iter().map(|(key, value)| (*key, value.as_str())));
-    let service = Service::start(&binary(name), &["--config", file.as_str()], &env);
-    until(&format!("{name} is ready"), async || {
-        http_get(&admin, "/readyz").await.filter(|response| response.starts_with("HTTP/1.1 200"))
-    })
-    .await;
-    service
+    let overrides = Vec::from_iter(overrides.iter().map(|(key, value)| (*key, value.as_str())));
+    Program::start(name, &["--config", file.as_str()], &overrides)
 }
