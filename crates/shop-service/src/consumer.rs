@@ -3,6 +3,8 @@
 //! The consumer starts when its topics exist and the **restore check** has passed. That check compares the service's
 //! database with Kafka, and recovers transactions that were lost in a database restore or failover.
 
+use std::num::NonZeroUsize;
+
 use brew_outbox::{
     Consumer, Failure,
     consumer::{Batch, BatchHandler, Outcome},
@@ -62,13 +64,19 @@ pub struct Work {
     pub working_types: Vec<&'static str>,
 }
 
-/// The table `[consumer]` of a service's settings.
+/// The table `[consumer]` of a service's settings, which its `config/default.toml` describes.
+///
+/// It repeats the fields of [`ConsumerOptions`], because an error inside `#[serde(flatten)]` does not name its key.
 #[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[expect(missing_docs, reason = "described in config/default.toml")]
 pub struct Options {
-    /// The group, the topics and the batch size.
-    #[serde(flatten)]
-    pub options: ConsumerOptions,
-    /// Whether the events of other orders are applied while one event fails, for example in a trigger.
+    pub group: String,
+    pub topics: Vec<String>,
+    pub members: NonZeroUsize,
+    pub batch_max_records: usize,
+    pub batch_wait_ms: u64,
+    pub dead_letter_aggregates_wait: bool,
     pub isolate_failures: bool,
 }
 
@@ -98,13 +106,16 @@ impl Subscription {
         app: A,
         rebuild: impl Rebuild + 'static,
     ) -> Result<Monitor, inbox::Error> {
-        let Self {
-            kafka,
-            consumer: Options { options: consumer, isolate_failures },
-            inbox,
-            output_topic,
-            mode,
-        } = self;
+        let Self { kafka, consumer, inbox, output_topic, mode } = self;
+        let isolate_failures = consumer.isolate_failures;
+        let consumer = ConsumerOptions {
+            group: consumer.group,
+            topics: consumer.topics,
+            members: consumer.members,
+            batch_max_records: consumer.batch_max_records,
+            batch_wait_ms: consumer.batch_wait_ms,
+            dead_letter_aggregates_wait: consumer.dead_letter_aggregates_wait,
+        };
         let (db, health, stop) = (service.db.clone(), service.health.clone(), service.stop.clone());
 
         // A run that is meant to end does not wait for `migrate`.

@@ -4,19 +4,23 @@ use std::{convert::Infallible, time::Duration};
 
 use database::Migration;
 use runtime::Health;
-use sea_orm::DatabaseConnection;
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use crate::{recovery, statement};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const HEALTH_PART: &str = "schema";
 
 /// The database lacks migrations.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[error("the database must be upgraded with `{program} migrate`; missing migrations: {}", .missing.join(", "))]
-pub(crate) struct Outdated {
-    program: &'static str,
-    missing: Vec<&'static str>,
+pub(crate) enum Outdated {
+    #[error("the database must be upgraded with `{program} migrate`; missing migrations: {}", .missing.join(", "))]
+    NotMigrated { program: &'static str, missing: Vec<&'static str> },
+    /// `migrate` is the wrong step, because the database still has tables that are newer than its data.
+    #[error("{}", recovery::Error::PartialRestore)]
+    PartialRestore,
 }
 
 /// The latest result of the check, which is `None` until the database has answered. Clones share it.
@@ -37,17 +41,15 @@ impl Schema {
         let polling = async {
             let mut logged = None;
             loop {
-                let problem =
-                    match database::with_timeout(database::missing_migrations(&db, &migrations)).await {
-                        Ok(missing) if missing.is_empty() => break,
-                        Ok(missing) => {
-                            let outdated = Outdated { program, missing };
-                            self.0.send_replace(Some(Err(outdated.clone())));
-                            health.not_ready(HEALTH_PART, outdated.to_string());
-                            outdated.to_string()
-                        }
-                        Err(error) => database::reason(&error).to_string(),
-                    };
+                let problem = match database::with_timeout(inspect(program, &migrations, &db)).await {
+                    Ok(None) => break,
+                    Ok(Some(outdated)) => {
+                        self.0.send_replace(Some(Err(outdated.clone())));
+                        health.not_ready(HEALTH_PART, outdated.to_string());
+                        outdated.to_string()
+                    }
+                    Err(error) => database::reason(&error).to_string(),
+                };
 
                 if logged.as_ref() != Some(&problem) {
                     tracing::warn!(problem, "waiting for the database's schema");
@@ -79,4 +81,20 @@ impl Schema {
     pub(crate) async fn until_current(&self) {
         let _open = self.0.subscribe().wait_for(|result| *result == Some(Ok(()))).await.is_ok();
     }
+}
+
+async fn inspect(
+    program: &'static str,
+    migrations: &[Migration],
+    db: &DatabaseConnection,
+) -> Result<Option<Outdated>, DbErr> {
+    // Look for the table first. Otherwise a `migrate` that commits between the queries would resemble a restore.
+    let sql = "select 1 where to_regclass('restore_check') is not null";
+    let has_restore_check = db.query_one_raw(statement(sql, [])).await?.is_some();
+    let missing = database::missing_migrations(db, migrations).await?;
+
+    if has_restore_check && recovery::migrations().iter().all(|one| missing.contains(&one.name)) {
+        return Ok(Some(Outdated::PartialRestore));
+    }
+    Ok((!missing.is_empty()).then_some(Outdated::NotMigrated { program, missing }))
 }

@@ -93,7 +93,7 @@ fn start_admission(service: &mut Service, settings: &Settings) -> Admission {
         max_backlog: Duration::from_millis(settings.orders.max_backlog_ms),
     });
     let mut groups = settings.orders.peer_groups.clone();
-    groups.push(settings.consumer.options.group.clone());
+    groups.push(settings.consumer.group.clone());
     let outages = Outages::new(&settings.kafka, groups);
 
     service.spawn("admission", admission.clone().run(service.db.clone(), outages, service.stop.clone()));

@@ -33,8 +33,8 @@ impl Inventory {
         settings.kafka = testkit::kafka();
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
         settings.grpc.address = "127.0.0.1:0".parse().unwrap();
-        settings.consumer.options.group = format!("{}-{group}", self.topic);
-        settings.consumer.options.topics = vec![self.topic.clone()];
+        settings.consumer.group = format!("{}-{group}", self.topic);
+        settings.consumer.topics = vec![self.topic.clone()];
         settings
     }
 

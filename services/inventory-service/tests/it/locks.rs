@@ -51,9 +51,9 @@ impl Replicas {
         let start = |topic: &String| {
             let mut settings = inventory.settings(topic);
             settings.kafka = kafka.clone();
-            settings.consumer.options.topics = vec![topic.clone()];
-            settings.consumer.options.members = NonZeroUsize::MIN;
-            settings.consumer.options.batch_wait_ms = 1;
+            settings.consumer.topics = vec![topic.clone()];
+            settings.consumer.members = NonZeroUsize::MIN;
+            settings.consumer.batch_wait_ms = 1;
             tokio::spawn(serve(settings, Options::default(), shutdown.clone()))
         };
         Self { running: topics.iter().map(start).collect(), topics, shutdown, sent: 0 }

@@ -148,12 +148,35 @@ async fn service_consumes_nothing_and_names_migrate_until_its_schema_is_current(
     testkit::until("the reservation", async || (inventory.effects().await == (1, 1, 1)).then_some(())).await;
 }
 
-/// Covers a misspelt setting and an unknown value of `BREW_FAULT_INJECTION`.
+/// Such a restore replaces the migration history, but leaves the tables that the dump does not have.
+#[tokio::test]
+async fn service_that_starts_after_a_partial_restore_asks_for_an_empty_database() {
+    let inventory = Inventory::new().await;
+    inventory.database.execute("delete from seaql_migrations where version like 'recovery%'").await;
+    let brokers = testkit::kafka().brokers;
+    let settings = [
+        ("BREW__DATABASE__URL", inventory.database.url.as_str()),
+        ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__CONSUMER__GROUP", &inventory.topic),
+        ("BREW__CONSUMER__TOPICS", &inventory.topic),
+    ];
+    let observer = Observer::new().await;
+    let _service = observer.start(PROGRAM, &[], &settings);
+
+    observer.until_served("/readyz", "restore it into an empty one").await;
+    observer.until_logged(&["restore it into an empty one"]).await;
+}
+
+/// Covers a misspelt setting, a value that is out of range, and an unknown value of `BREW_FAULT_INJECTION`.
 #[tokio::test]
 async fn service_refuses_to_start_with_an_invalid_configuration() {
     let typo = run_to_end(PROGRAM, &[], &[("BREW__CONSUMER__GRUOP", "x")]).await;
     assert!(!typo.status.success());
     assert!(String::from_utf8(typo.stderr).unwrap().contains("`consumer.gruop`"));
+    let zero = run_to_end(PROGRAM, &[], &[("BREW__CONSUMER__MEMBERS", "0")]).await;
+    assert!(!zero.status.success());
+    assert!(String::from_utf8(zero.stderr).unwrap().contains("`consumer.members`"));
     let fault = run_to_end(PROGRAM, &[], &[("BREW_FAULT_INJECTION", "sometimes")]).await;
     assert!(!fault.status.success());
     assert!(String::from_utf8(fault.stderr).unwrap().contains("sometimes"));

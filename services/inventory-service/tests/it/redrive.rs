@@ -27,7 +27,7 @@ impl Inventory {
     /// events of its aggregate.
     async fn consume_in_order(&self) -> Counts {
         let mut settings = self.settings("a");
-        settings.consumer.options.dead_letter_aggregates_wait = true;
+        settings.consumer.dead_letter_aggregates_wait = true;
         self.consume_with(settings).await
     }
 

@@ -34,8 +34,8 @@ impl ConsumingShop {
         settings.database = database.options();
         settings.kafka = kafka;
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
-        settings.consumer.options.topics = vec![topic.clone()];
-        settings.consumer.options.group = format!("{topic}-group");
+        settings.consumer.topics = vec![topic.clone()];
+        settings.consumer.group = format!("{topic}-group");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let shutdown = CancellationToken::new();

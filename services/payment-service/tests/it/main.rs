@@ -47,9 +47,9 @@ impl Fixture {
         settings.kafka = kafka;
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
         settings.grpc.address = "127.0.0.1:0".parse().unwrap();
-        settings.consumer.options.group = topic.clone();
-        settings.consumer.options.topics = vec![topic.clone()];
-        settings.consumer.options.members = NonZeroUsize::MIN;
+        settings.consumer.group = topic.clone();
+        settings.consumer.topics = vec![topic.clone()];
+        settings.consumer.members = NonZeroUsize::MIN;
         settings.topics.payments = format!("{topic}.payments");
         tokio::spawn(serve(settings, CancellationToken::new()));
         // The check would replay the events of the test, instead of leaving them to the consumer.
