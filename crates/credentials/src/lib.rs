@@ -55,7 +55,10 @@ impl Credential {
     fn start(source: &Source) -> Self {
         let (state, receiver) = watch::channel(None);
         let mut refresher = Refresher { source: source.clone(), state: state.clone(), problem: None };
-        let mut wait = if matches!(source, Source::File(_)) { refresher.refresh() } else { Duration::ZERO };
+        let mut wait = match source {
+            Source::File(_) | Source::Watched(_) => refresher.refresh(),
+            Source::Command { .. } => Duration::ZERO,
+        };
         #[expect(clippy::disallowed_methods, reason = "this runs on its own thread")]
         let repeat = move || {
             loop {
@@ -82,7 +85,7 @@ impl Credential {
         }
     }
 
-    /// Returns the current secret without waiting, or `None` if there is none yet.
+    /// Returns the current secret without waiting, or `None` if no read has succeeded yet.
     pub fn latest(&mut self) -> Option<SecretString> {
         self.0.borrow_and_update().clone()?.ok()
     }
@@ -139,7 +142,7 @@ impl Refresher {
             is_new
         });
         match (&self.source, &self.problem) {
-            (Source::File(_), _) => FILE_INTERVAL,
+            (Source::File(_) | Source::Watched(_), _) => FILE_INTERVAL,
             (Source::Command { .. }, None) => COMMAND_INTERVAL,
             (Source::Command { .. }, Some(_)) => COMMAND_RETRY,
         }

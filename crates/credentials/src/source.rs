@@ -18,6 +18,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Source {
     /// A file that contains the secret.
     File(PathBuf),
+    /// A file that a library reads itself, so only its changes matter. It can be binary, as a Kafka keystore is.
+    Watched(PathBuf),
     /// A program that prints the secret. It runs without a shell.
     Command {
         /// The program's path, or its name on the `PATH`.
@@ -39,7 +41,7 @@ impl Source {
     /// The file's path or the program's name, for logs and metrics.
     pub(crate) fn name(&self) -> String {
         match self {
-            Self::File(path) => path.display().to_string(),
+            Self::File(path) | Self::Watched(path) => path.display().to_string(),
             Self::Command { program, .. } => program.clone(),
         }
     }
@@ -47,7 +49,7 @@ impl Source {
     /// Returns the secret without trailing line breaks. This blocks, and must not run a command on a tokio thread.
     pub(crate) fn read(&self) -> io::Result<SecretString> {
         let bytes = match self {
-            Self::File(path) => read_file(path)?,
+            Self::File(path) | Self::Watched(path) => read_file(path)?,
             Self::Command { program, arguments } => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 runtime.block_on(run(program, arguments, COMMAND_TIMEOUT))?
@@ -59,6 +61,9 @@ impl Source {
             // A file is empty for a moment while a program overwrites it.
             "" => Err(io::Error::other("it is empty")),
             _ if bytes.len() as u64 >= MAX_BYTES => Err(io::Error::other("it is not smaller than 1 MiB")),
+            secret if secret.contains('\0') && !matches!(self, Self::Watched(_)) => Err(io::Error::other(
+                "it has a NUL, as in UTF-16 without a byte order mark; save it as UTF-8",
+            )),
             secret => Ok(secret.into()),
         }
     }
@@ -125,6 +130,26 @@ mod tests {
             std::fs::write(&file, bytes).unwrap();
             assert_eq!(Source::File(file.path().into()).read().unwrap().expose_secret(), "sécret");
         }
+    }
+
+    #[test]
+    fn secret_in_utf16_without_a_byte_order_mark_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            std::fs::write(&file, Vec::from_iter("hunter2\r\n".encode_utf16().flat_map(to_bytes))).unwrap();
+            let error = Source::File(file.path().into()).read().unwrap_err().to_string();
+            assert_eq!(error, "it has a NUL, as in UTF-16 without a byte order mark; save it as UTF-8");
+        }
+    }
+
+    #[test]
+    fn watched_file_can_be_binary() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            Source::Watched(file.path().into()).read().unwrap().expose_secret().to_owned()
+        };
+        assert_ne!(read(b"\x30\x82\0old"), read(b"\x30\x82\0new"));
     }
 
     #[test]

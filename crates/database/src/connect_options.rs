@@ -19,7 +19,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn follow(pool: PgPool, servers: Vec<PgConnectOptions>, url: &ConnectionString) {
     let paths = ["sslrootcert", "sslcert", "sslkey"].into_iter().filter_map(|name| url.get(name));
     // sqlx also accepts a certificate's text in place of its path.
-    let files = paths.filter(|path| !path.contains("-----BEGIN")).map(|path| Source::File(path.into()));
+    let files = paths.filter(|path| !path.contains("-----BEGIN")).map(|path| Source::Watched(path.into()));
     let (certificates, password): (Vec<_>, _) =
         (files.map(|file| Credential::of(&file)).collect(), url.rotating_password());
     if servers.len() == 1 && password.is_none() && certificates.is_empty() {

@@ -58,7 +58,7 @@ impl Login {
         });
         // `ssl.ca.location` may also name a folder, whose files OpenSSL reads when it needs them.
         let paths = CERTIFICATE_PROPERTIES.into_iter().filter_map(|property| options.value_of(property));
-        let files = paths.filter(|path| Path::new(path).is_file()).map(|path| Source::File(path.into()));
+        let files = paths.filter(|path| Path::new(path).is_file()).map(|path| Source::Watched(path.into()));
         Self { secret, certificates: files.map(|file| Credential::of(&file)).collect() }
     }
 
