@@ -1,10 +1,6 @@
 //! The OTLP span exporter, configured by the standard `OTEL_*` variables.
 
-use std::{
-    fmt::Display,
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::{fmt::Display, time::Duration};
 
 use opentelemetry::metrics::Counter;
 use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithHttpConfig, WithTonicConfig};
@@ -15,9 +11,8 @@ use opentelemetry_sdk::{
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::{Error, catalogue, environment::variable, metrics};
+use crate::{Error, Repeats, catalogue, environment::variable, metrics};
 
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 
 fn otlp(name: &str) -> Option<String> {
@@ -55,7 +50,7 @@ pub(crate) fn exporter() -> Result<Option<Exporter>, Error> {
     };
     let failures = metrics::counter(&catalogue::EXPORT_FAILURES);
     failures.add(0, &[]);
-    Ok(Some(Exporter { inner, failures, logged_at: Mutex::new(None) }))
+    Ok(Some(Exporter { inner, failures, repeats: Repeats::default() }))
 }
 
 fn invalid(name: &str, why: impl Display) -> Error {
@@ -104,26 +99,24 @@ impl TlsFiles {
     }
 }
 
-/// Wraps the OTLP exporter to count failed exports. It logs at most one failure per [`LOG_INTERVAL`].
+/// Wraps the OTLP exporter to count failed exports. It logs at most one failure a minute.
 #[derive(Debug)]
 pub(crate) struct Exporter {
     inner: SpanExporter,
     failures: Counter<u64>,
-    logged_at: Mutex<Option<Instant>>,
+    repeats: Repeats,
 }
 
 impl trace::SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         if let Err(error) = self.inner.export(batch).await {
             self.failures.add(1, &[]);
-            let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
-            if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-                *logged_at = Some(Instant::now());
+            if self.repeats.count("export").is_some() {
                 tracing::warn!(%error, "failed to export spans; this is logged at most once a minute");
             }
         }
         // Report success even after a failure. The SDK never retries an export. It would only log every error, and so
-        // exceed the limit of one message per `LOG_INTERVAL`.
+        // exceed the limit of one message a minute.
         Ok(())
     }
 

@@ -68,9 +68,6 @@ pub fn flush_spans() {
 /// `OTEL_EXPORTER_OTLP_PROTOCOL` selects gRPC (the default) or HTTP. Without an endpoint, no trace is marked as
 /// sampled. Otherwise other services would export their spans of the trace, but the parent spans from this process
 /// would be missing.
-///
-/// # Errors
-/// Returns an error if an environment variable is invalid, or on a second call in the same process.
 pub fn init(service: &'static str) -> Result<Guard, Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
     let resource = resource(service);
@@ -89,20 +86,15 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
 }
 
 /// Like [`init`], but starts only tracing. Use it in a program that has no logs and no metrics endpoint.
-///
-/// # Errors
-/// Returns an error if an environment variable is invalid, or on a second call in the same process.
 pub fn init_traces(service: &'static str) -> Result<Guard, Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
     let provider = provider(resource(service))?;
-    tracing_subscriber::registry().with(span_layer(&provider)).with(brew_spans_only()).try_init()?;
+    let brew_spans_only = Targets::new().with_target(spans::TARGET, LevelFilter::INFO);
+    tracing_subscriber::registry().with(span_layer(&provider)).with(brew_spans_only).try_init()?;
     Ok(Guard(provider))
 }
 
 /// Starts logging and tracing for a test. Each span goes to `exporter` as soon as it ends, so no flush is needed.
-///
-/// # Errors
-/// Returns an error on a second call in the same process.
 pub fn init_traces_to(
     exporter: impl trace::SpanExporter + 'static,
     service: &'static str,
@@ -113,7 +105,7 @@ pub fn init_traces_to(
         .with_simple_exporter(exporter)
         .build();
     global::set_tracer_provider(provider.clone());
-    spans::set_tracer(provider.tracer("brew"));
+    spans::TRACER.get_or_init(|| provider.tracer("brew"));
     subscribe(EnvFilter::new("warn"), &provider)
 }
 
@@ -154,7 +146,7 @@ fn provider(resource: Resource) -> Result<SdkTracerProvider, Error> {
         Some(exporter) => {
             // The standard `OTEL_*` variables choose the sampler. The default is parent-based.
             let provider = provider.with_batch_exporter(exporter).build();
-            spans::set_tracer(provider.tracer("brew"));
+            spans::TRACER.get_or_init(|| provider.tracer("brew"));
             provider
         }
         None => provider.with_sampler(Sampler::AlwaysOff).build(),
@@ -178,11 +170,6 @@ where
         .with_error_events_to_status(false)
         .with_error_events_to_exceptions(false)
         .with_error_fields_to_exceptions(false)
-}
-
-/// A filter that enables only Brew's spans, for programs without logs.
-fn brew_spans_only() -> Targets {
-    Targets::new().with_target(spans::TARGET, LevelFilter::INFO)
 }
 
 fn resource(service: &'static str) -> Resource {

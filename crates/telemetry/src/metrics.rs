@@ -50,9 +50,6 @@ fn histogram(metric: &Metric, boundaries: Vec<f64>) -> Histogram<f64> {
 }
 
 /// Returns all metrics of this process, in Prometheus' text format.
-///
-/// # Errors
-/// Returns an error if two metrics with the same name are incompatible.
 pub fn text() -> Result<String, prometheus::Error> {
     TextEncoder::new().encode_to_string(&prometheus::default_registry().gather())
 }

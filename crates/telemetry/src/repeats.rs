@@ -10,9 +10,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_MESSAGES: usize = 100;
 
 /// Decides when to log a message: at its first occurrence, and then once a minute with a count.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Repeats(Mutex<BTreeMap<String, Unlogged>>);
 
+#[derive(Debug)]
 struct Unlogged {
     count: usize,
     due_at: Instant,

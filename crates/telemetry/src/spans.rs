@@ -20,13 +20,6 @@ pub(crate) const TARGET: &str = "brew";
 /// The tracer that creates exported spans. It is set only if this process exports spans.
 pub(crate) static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
-/// Enables span export through `tracer`. Only the first call has an effect.
-pub(crate) fn set_tracer(tracer: SdkTracer) {
-    // Ignore the error from a second call. A second `init` reports its own error when it tries to install the `tracing`
-    // subscriber.
-    let _ = TRACER.set(tracer);
-}
-
 /// Whether this process exports spans. If it does not, callers can skip creating them.
 #[must_use]
 pub fn enabled() -> bool {
@@ -147,8 +140,8 @@ pub struct Message<'a> {
 }
 
 /// Creates the span for one attempt to apply an event. The new span is a child of the span in which the event was
-/// written (see [`create`]), and also has a span link to it. The partition and offset attributes are those of the
-/// consumed record.
+/// written (see [`create`]), and also has a span link to it. The partition and offset attributes describe the consumed
+/// record.
 #[must_use]
 pub fn process(group: &str, message: Message<'_>, created: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(

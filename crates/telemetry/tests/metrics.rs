@@ -8,7 +8,7 @@ use std::{
 
 use opentelemetry::KeyValue;
 use telemetry::{
-    catalogue::{Kind, Metric, all},
+    catalogue::{ALL, Kind, Metric},
     metrics,
 };
 
@@ -26,11 +26,11 @@ fn record(metric: &Metric) {
 #[tokio::test]
 async fn prometheus_output_matches_the_metric_catalogue() {
     let _guard = telemetry::init("tester").unwrap();
-    for metric in all() {
+    for metric in ALL {
         record(metric);
     }
     let text = metrics::text().unwrap();
-    for Metric { name, kind, help, labels } in all() {
+    for Metric { name, kind, help, labels } in ALL {
         let kind = format!("{kind:?}").to_lowercase();
         assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is not a {kind} in\n{text}");
         assert!(text.contains(&format!("# HELP {name} {help}\n")), "{name}");

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use regex::Regex;
 use serde_json::Value;
-use telemetry::catalogue::{Kind, Metric, all};
+use telemetry::catalogue::{ALL, Kind, Metric};
 
 /// Metrics that come from the Prometheus client or from Prometheus itself.
 const EXTERNAL_METRICS: [&str; 3] = ["process_cpu_seconds_total", "process_resident_memory_bytes", "up"];
@@ -47,7 +47,7 @@ fn check_expression(expression: &str) {
 
 /// Finds the metric to which the time series `name` belongs. A histogram's series end in `_bucket`, `_sum` or `_count`.
 fn metric(name: &str) -> Option<&'static Metric> {
-    all().find(|metric| match metric.kind {
+    ALL.iter().find(|metric| match metric.kind {
         Kind::Histogram => {
             ["_bucket", "_sum", "_count"].iter().any(|end| name == format!("{}{end}", metric.name))
         }
@@ -58,7 +58,7 @@ fn metric(name: &str) -> Option<&'static Metric> {
 #[test]
 fn every_metric_is_documented_with_its_kind_and_labels() {
     let docs = read("docs/operations/telemetry.md");
-    for Metric { name, kind, help, labels } in all() {
+    for Metric { name, kind, help, labels } in ALL {
         let labels = labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
         let labels = if labels.is_empty() { "–" } else { &labels };
         let line = format!("| `{name}` | {} | {labels} | {help} |\n", format!("{kind:?}").to_lowercase());
@@ -66,7 +66,7 @@ fn every_metric_is_documented_with_its_kind_and_labels() {
     }
     let listed =
         docs.lines().filter(|line| line.starts_with("| `brew_") || line.starts_with("| `rpc_")).count();
-    assert_eq!(listed, all().count(), "docs/operations/telemetry.md lists an unknown metric");
+    assert_eq!(listed, ALL.len(), "docs/operations/telemetry.md lists an unknown metric");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn grafana_dashboard_uses_every_metric_and_no_unknown_ones() {
             check_expression(target["expr"].as_str().unwrap());
         }
     }
-    for metric in all() {
+    for metric in ALL {
         assert!(dashboard.contains(metric.name), "the dashboard has no {}", metric.name);
     }
 }
