@@ -20,12 +20,6 @@ use crate::{Error, TlsOptions};
 const CERT_FILE: &str = "tls.cert_file";
 const KEY_FILE: &str = "tls.key_file";
 
-/// A listener's certificate chain and private key, in PEM format.
-struct Certificate {
-    chain: Vec<u8>,
-    key: Vec<u8>,
-}
-
 /// Returns a server configuration that follows changes of the certificate's files.
 pub(crate) async fn load(options: &TlsOptions) -> Result<Arc<ServerConfig>, Error> {
     // rustls cannot choose a default crypto provider by itself, because two are linked in.
@@ -34,8 +28,7 @@ pub(crate) async fn load(options: &TlsOptions) -> Result<Arc<ServerConfig>, Erro
     let [chain, key] =
         [&options.cert_file, &options.key_file].map(|path| Credential::of(&Source::File(path.into())));
     let mut files = Files { chain, key };
-    let first = files.read().await?;
-    let (sender, current) = watch::channel(accept(&first)?);
+    let (sender, current) = watch::channel(files.read().await?);
     tokio::spawn(follow(files, sender));
     let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let builder =
@@ -54,16 +47,17 @@ impl ResolvesServerCert for Current {
     }
 }
 
+/// A listener's certificate chain and private key, in PEM format.
 struct Files {
     chain: Credential,
     key: Credential,
 }
 
 impl Files {
-    async fn read(&mut self) -> Result<Certificate, Error> {
+    async fn read(&mut self) -> Result<Arc<CertifiedKey>, Error> {
         let chain = self.chain.secret().await.map_err(|error| Error::new(CERT_FILE, error))?;
         let key = self.key.secret().await.map_err(|error| Error::new(KEY_FILE, error))?;
-        Ok(Certificate { chain: chain.expose_secret().into(), key: key.expose_secret().into() })
+        accept(chain.expose_secret().as_bytes(), key.expose_secret().as_bytes())
     }
 }
 
@@ -75,7 +69,7 @@ async fn follow(mut files: Files, current: watch::Sender<Arc<CertifiedKey>>) {
             () = files.key.changed() => {}
             () = current.closed() => return,
         }
-        match files.read().await.and_then(|certificate| accept(&certificate)) {
+        match files.read().await {
             Ok(renewed) => {
                 current.send_replace(renewed);
                 tracing::info!("serving the renewed certificate");
@@ -89,7 +83,7 @@ async fn follow(mut files: Files, current: watch::Sender<Arc<CertifiedKey>>) {
 }
 
 /// Checks that the key belongs to the certificate, and reports the certificate's expiry.
-fn accept(Certificate { chain, key }: &Certificate) -> Result<Arc<CertifiedKey>, Error> {
+fn accept(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, Error> {
     let malformed = || Error::new(CERT_FILE, "it must contain certificates in PEM format");
     let mismatch = || Error::new(KEY_FILE, "it must be the PEM key of the certificate in `tls.cert_file`");
     let chain: Vec<_> =

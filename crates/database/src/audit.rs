@@ -13,9 +13,6 @@ pub fn migrations() -> Vec<Migration> {
 }
 
 /// Records that `operator` applied `action` to `subject`. Pass the transaction that makes the change.
-///
-/// # Errors
-/// Returns an error if the insert fails.
 pub async fn record(
     tx: &DatabaseTransaction,
     operator: &str,

@@ -4,6 +4,7 @@ use sea_orm::DbErr;
 
 /// An error from connecting to the database or migrating it.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Error {
     /// An error from Postgres or the driver.
     #[error("database error")]
@@ -16,14 +17,10 @@ pub enum Error {
     )]
     Url,
     /// [`await_schema`](crate::await_schema) timed out while it waited for another process to apply the migrations.
+    /// `why` is the result of the last check.
     #[error(
         "the database schema is still not up to date after {waited_s} s: {why}; run `migrate`, or check that \
          the migration job runs"
     )]
-    NoSchema {
-        /// The result of the last check: either the list of missing migrations or an error message.
-        why: String,
-        /// The time spent waiting, in seconds.
-        waited_s: u64,
-    },
+    NoSchema { why: String, waited_s: u64 },
 }

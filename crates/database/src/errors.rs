@@ -11,8 +11,8 @@ const UNRELATED_CLASSES: &str = "00 01 02 03 08 09 0A 0B 0F 0L 0P 0Z 10 20 24 25
                                  34 38 39 3B 3D 3F 40 42 53 55 57 58 72 F0 HV XX";
 
 /// Whether `error` can come from one event's content, although [`failure`](crate::failure) classifies it as retryable.
-/// Such errors are those that PL/pgSQL raises (SQLSTATE class P0), an exceeded limit (class 54), a missing row and a
-/// failed conversion.
+/// These errors are a PL/pgSQL exception (SQLSTATE class P0), an exceeded limit (class 54), a missing row and a failed
+/// conversion.
 ///
 /// Class 54 is not `Failure::Data`. It reports a value that is too long for an index, but also a server that refuses
 /// all writes before a wraparound of transaction ids.

@@ -10,6 +10,7 @@ use crate::{Options, timeout::TIMED_OUT};
 /// The number of connections reserved for the service's background tasks, such as its Kafka consumer and the task that
 /// cancels expired orders.
 const RESERVED_CONNECTIONS: u32 = 2;
+const CLOSED: DbErr = DbErr::ConnectionAcquire(ConnAcquireErr::ConnectionClosed);
 
 /// Admits incoming requests to a connection pool, a limited number at a time.
 ///
@@ -58,8 +59,7 @@ impl Gate {
     }
 
     async fn acquire(&self) -> Result<Permit, DbErr> {
-        let closed = |_| DbErr::ConnectionAcquire(ConnAcquireErr::ConnectionClosed);
-        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(closed)?;
+        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| CLOSED)?;
         let pool = self.db.get_postgres_connection_pool();
         if pool.num_idle() > 0 || pool.size() >= self.max_connections {
             return Ok(Permit { _permit: permit });
@@ -68,10 +68,7 @@ impl Gate {
         // The spawned task holds the permit until the connection is open. Otherwise a cancelled request would free its
         // permit early, and connection attempts could outnumber permits.
         let opening = tokio::spawn(async move { pool.acquire().await.map(|_| Permit { _permit: permit }) });
-        match opening.await {
-            Ok(opened) => opened.map_err(sqlx_error),
-            Err(_) => Err(DbErr::ConnectionAcquire(ConnAcquireErr::ConnectionClosed)),
-        }
+        opening.await.map_err(|_| CLOSED)?.map_err(sqlx_error)
     }
 }
 

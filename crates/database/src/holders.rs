@@ -23,9 +23,6 @@ pub struct Holder {
 }
 
 /// Waits until the transactions that `list` returns now have ended. Describes one of them if that takes over `limit`.
-///
-/// # Errors
-/// Returns the error of `list`.
 pub async fn lasting_holder<F, E>(list: impl Fn() -> F, limit: Duration) -> Result<Option<String>, E>
 where
     F: Future<Output = Result<Vec<Holder>, E>>,
@@ -42,9 +39,6 @@ where
 }
 
 /// Waits until a migration that could not get its locks should try again, or until `deadline`.
-///
-/// # Errors
-/// Returns the error of `list`.
 pub async fn await_next_attempt<F, E>(list: impl Fn() -> F, deadline: Instant) -> Result<(), E>
 where
     F: Future<Output = Result<Vec<Holder>, E>>,

@@ -67,9 +67,6 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 /// If another transaction holds a table lock that a migration needs, this function retries for up to 5 minutes. Each
 /// attempt waits only 2 seconds for the lock, because writes to that table queue behind the waiting migration. The next
 /// attempt follows once the transactions that use the outbox or the inbox have ended.
-///
-/// # Errors
-/// Returns an error if a statement fails. The database is then unchanged.
 pub async fn migrate(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
     migrate_with_retries(db, migrations, None).await
 }
@@ -122,9 +119,6 @@ async fn migrate_once(
 
 /// Opens a connection, applies the missing `migrations` and runs the SQL script `grants`. The script runs in the same
 /// transaction as the migrations, so no service sees a new table before it has the privileges to use it.
-///
-/// # Errors
-/// Returns an error if the URL is malformed, or if a migration or `grants` fails.
 pub async fn migrate_at(
     options: &Options,
     migrations: Vec<Migration>,
@@ -174,9 +168,6 @@ async fn create_schema(
 /// Waits up to 5 minutes for another process to apply all `migrations`. Keeps waiting if the database is unreachable.
 ///
 /// Use this in a service that starts at the same time as the migration job. It is cancellation safe.
-///
-/// # Errors
-/// Returns an error if the URL is malformed or the time runs out.
 pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result<(), Error> {
     let db = open(&Options { max_connections: 1, ..options.clone() }, session::SETTINGS.into()).await?;
     let deadline = Instant::now() + MAX_WAIT;
@@ -199,9 +190,6 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
 }
 
 /// Returns the names of the `migrations` that have not been applied.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn missing_migrations(
     db: &impl ConnectionTrait,
     migrations: &[Migration],
@@ -219,10 +207,7 @@ pub async fn missing_migrations(
     Ok(migrations.iter().map(|one| one.name).filter(|name| !applied.contains(*name)).collect())
 }
 
-/// Reverts all `migrations` in reverse order.
-///
-/// # Errors
-/// Returns an error if a statement fails. The database is then unchanged.
+/// Reverts all `migrations` in reverse order, in one transaction.
 pub async fn revert(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
     let tx = session::begin_on_pool(db).await?;
     tx.execute_unprepared(LOCK).await?;

@@ -40,9 +40,6 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
 /// Without these settings, a statement with array parameters has one of two problems. Postgres either plans it again on
 /// every call, or keeps a sequential scan that was chosen while the table was small. Bitmap scans are disabled because
 /// each such scan revisits the dead entries of a partial index until vacuum removes them.
-///
-/// # Errors
-/// Returns the same errors as [`connect`].
 pub async fn connect_for_lookups(options: &Options) -> Result<DatabaseConnection, Error> {
     const PLANS: [(&str, &str); 5] = [
         ("plan_cache_mode", "force_generic_plan"),

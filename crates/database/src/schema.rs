@@ -12,8 +12,8 @@ pub const SCHEMA_STATE: &str = "select current_schema::text, current_setting('se
 pub const UNREACHED_SCHEMA: &str = "reach the schema that its URL names, but a pooler has ignored the search_path. \
     Connect to Postgres directly, or set the search_path of the role";
 
-/// The schemas that a connection string can mean. The first one that exists holds Brew's tables. If none exists, the
-/// last one is created.
+/// The schemas that a connection string can mean. Brew's tables are in the first existing schema. If none exists, the
+/// last schema is created.
 #[derive(Debug, Clone)]
 pub struct WantedSchema(Vec<String>);
 

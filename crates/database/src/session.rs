@@ -49,9 +49,6 @@ pub fn transaction_sql() -> String {
 }
 
 /// Begins a transaction and applies Brew's settings to it, overriding the session settings of `client`.
-///
-/// # Errors
-/// Returns an error if the transaction cannot start or a setting cannot be applied.
 pub async fn begin(client: &mut Client) -> Result<Transaction<'_>, tokio_postgres::Error> {
     let tx = client.transaction().await?;
     tx.batch_execute(&transaction_sql()).await?;
@@ -60,9 +57,6 @@ pub async fn begin(client: &mut Client) -> Result<Transaction<'_>, tokio_postgre
 
 /// Begins a read committed transaction, whatever the pool's default isolation level is. Use it only for Brew's own
 /// work. A transaction that runs the application's event handler must keep the default level.
-///
-/// # Errors
-/// Returns an error if the transaction cannot start.
 pub async fn begin_on_pool(db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
     db.begin_with_config(Some(IsolationLevel::ReadCommitted), None).await
 }

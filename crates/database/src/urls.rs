@@ -44,9 +44,6 @@ pub fn is_same_database(one: &str, other: &str) -> bool {
 
 /// Rewrites a connection string for sqlx, which by itself ignores other drivers' parameters, such as `ssl`. The result
 /// names only the first host.
-///
-/// # Errors
-/// Returns an error if the string cannot be parsed.
 pub fn sqlx_url(text: &str) -> Result<String, ConnectionStringError> {
     Ok(text.parse::<ConnectionString>()?.sqlx_url(0))
 }

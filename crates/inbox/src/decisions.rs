@@ -48,9 +48,6 @@ pub struct DeadLetter<'a> {
 /// A discarded dead letter no longer blocks its aggregate. Its event is also recorded as processed, so that `consumer`
 /// skips it if it is delivered again. Such a redelivery happens when an operator redrives another consumer's dead
 /// letter for the same event.
-///
-/// # Errors
-/// Returns an error if the transaction fails. Nothing is changed in that case.
 pub async fn record_decision(
     client: &mut Client,
     consumer: &str,
@@ -85,9 +82,6 @@ pub async fn record_decision(
 
 /// Returns each aggregate that is blocked for `consumer` in the event topic `topic`, with its number of dead letters.
 /// That number includes the records that were dead-lettered only because an earlier dead letter blocked them.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn blocked_aggregates(
     client: &Client,
     consumer: &str,
@@ -102,9 +96,6 @@ pub async fn blocked_aggregates(
 
 /// Finds the dead-lettered records that block one aggregate of `topic`. Returns the position at which each record was
 /// first published.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn blocking_positions(
     client: &Client,
     consumer: &str,
@@ -125,9 +116,6 @@ pub async fn blocking_positions(
 /// Stops the record at `first_place` from blocking its aggregate, and records the decision. Use it when Kafka's
 /// retention has deleted the record from the dead-letter topic. The event does not count as processed, so it is still
 /// applied if it is republished.
-///
-/// # Errors
-/// Returns an error if the statement fails. Nothing is changed in that case.
 pub async fn release(
     client: &Client,
     consumer: &str,

@@ -8,7 +8,7 @@ use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 /// Escaped text must fit into an index entry.
 const MAX_ESCAPED_BYTES: usize = 1500;
 
-/// Returns what `inbox_text` gives in a database that cannot hold `text`.
+/// Escapes `text` as `inbox_text` does if the database's encoding cannot represent it.
 #[must_use]
 pub fn escape_text(text: &str) -> String {
     let escape = |byte: u8| match byte {

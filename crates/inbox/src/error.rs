@@ -4,6 +4,7 @@ use sea_orm::DbErr;
 
 /// An error from the inbox.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Error {
     /// Inserting the event ids failed. The caller must roll back its transaction.
     #[error("failed to insert into the inbox")]
@@ -22,14 +23,5 @@ pub enum Error {
         "`inbox.retention_ms` is {retention_ms}; it must exceed the sum of `retention.ms` and `segment.ms` \
          of topic `{topic}` ({kept}) and `inbox.longest_replay_ms` ({longest_replay_ms})"
     )]
-    Forgets {
-        /// The value of `inbox.retention_ms`.
-        retention_ms: u64,
-        /// The topic that retains its records for too long.
-        topic: String,
-        /// The sum of the topic's `retention.ms` and `segment.ms`.
-        kept: String,
-        /// The value of `inbox.longest_replay_ms`.
-        longest_replay_ms: u64,
-    },
+    Forgets { retention_ms: u64, topic: String, kept: String, longest_replay_ms: u64 },
 }

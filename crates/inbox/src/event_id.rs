@@ -31,9 +31,6 @@ pub fn id_in<'a>(id_header: &str, header: impl Fn(&str) -> Option<&'a str>) -> O
 ///
 /// A CloudEvents id is unique only within its source. If the id comes from the header `ce_id` and is not a UUID, it is
 /// therefore prefixed with the value of the header `ce_source` and a space.
-///
-/// # Errors
-/// Returns an error if the header is missing or empty.
 pub fn envelope_by_event_id<'a>(
     id_header: &'static str,
     header: impl Fn(&str) -> Option<&'a str>,

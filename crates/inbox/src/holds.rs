@@ -19,9 +19,6 @@ pub(crate) const SHIFT: i64 = 1_000_000_000_000_000;
 ///
 /// Later records of `aggregate_id` are blocked until this record is applied or [discarded](crate::decisions).
 /// A repeated call changes nothing. A record without an aggregate id blocks nothing.
-///
-/// # Errors
-/// Returns an error if the insert fails.
 pub async fn record_dead_letter(
     db: &impl ConnectionTrait,
     consumer: &str,
@@ -54,7 +51,7 @@ pub fn original_offset(stored: i64) -> i64 {
 
 /// Turns all holds in `topic` into old holds.
 pub async fn make_holds_old(tx: &impl ConnectionTrait, consumer: &str, topic: &str) -> Result<(), DbErr> {
-    // An update could move a row onto the key of one that it has not moved yet.
+    // An update could give a row the primary key of a row that is not updated yet.
     let sql = "
         with moved as (delete from dead_letter_waits where consumer = $1 and topic = $2 returning *)
         insert into dead_letter_waits (consumer, topic, aggregate_id, partition, record_offset, outbox_id, since)
@@ -66,9 +63,6 @@ pub async fn make_holds_old(tx: &impl ConnectionTrait, consumer: &str, topic: &s
 
 /// Whether this role may store ids, but lacks a privilege on `dead_letter_waits`. A role without any grant may be
 /// waiting for a restore to end, so it does not count.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn is_denied_holds(db: &DatabaseConnection) -> Result<bool, DbErr> {
     let sql = "select from unnest('{select, insert, update, delete}'::text[]) privilege
                 where has_table_privilege(to_regclass('processed_outbox_ids'), 'insert')

@@ -42,9 +42,6 @@ impl Identity {
 /// a Rust consumer stored only the form with the outbox id.
 ///
 /// Start with `None`, and pass each result to the next call. Returns `None` when all rows have both forms.
-///
-/// # Errors
-/// Returns an error if the transaction fails.
 pub async fn add_event_ids(
     db: &DatabaseConnection,
     consumer: &str,

@@ -8,9 +8,6 @@ use uuid::Uuid;
 const RECREATED_GAP: &str = "the topic was recreated, so the unread records of the old one are lost";
 
 /// Whether this role may use `inbox_offsets`. Returns false if the table is missing, as it can be during a restore.
-///
-/// # Errors
-/// Returns an error if the query fails.
 pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
     let sql = "select from unnest('{select, insert, update}'::text[]) privilege
                having bool_and(has_table_privilege(to_regclass('inbox_offsets'), privilege))";
@@ -34,7 +31,7 @@ impl StoredOffset {
         if self.is_of_other_topic(topic_id) { 0 } else { self.stored }
     }
 
-    /// Whether the topic was recreated, and nothing of the new one with the id `topic_id` has been applied.
+    /// Whether the topic was recreated, and no record of the new topic `topic_id` has been applied.
     #[must_use]
     pub fn is_at_new_start(&self, topic_id: Option<u128>) -> bool {
         self.is_of_other_topic(topic_id) || (self.has_restarted && self.stored == 0)
@@ -54,10 +51,7 @@ impl StoredOffset {
 /// Advances the stored offsets. Each entry of `steps` describes one partition: the position that its stored offset
 /// should already have reached, and the next offset to store. `steps` must be sorted by topic, and then by partition.
 ///
-/// Returns what was stored before, for each step. If an offset was lower than expected, the caller must roll back.
-///
-/// # Errors
-/// Returns an error if the statement fails.
+/// Returns each step's previous row. If an offset was lower than expected, the caller must roll back.
 pub async fn advance_offsets(
     tx: &impl ConnectionTrait,
     consumer: &str,
@@ -79,7 +73,7 @@ pub async fn advance_offsets(
     rows.iter().map(|row| StoredOffset::from_query_result(row, "")).collect()
 }
 
-/// Stores the topic's id beside the offsets of `partitions`. Returns true if the topic was recreated. Each of its
+/// Stores the topic's id in the offset rows of `partitions`. Returns true if the topic was recreated. Each of its
 /// partitions then has the offset 0 and a gap.
 pub async fn store_topic_id(
     tx: &impl ConnectionTrait,

@@ -42,9 +42,6 @@ impl Options {
     /// Checks that the inbox's retention exceeds each topic's retention plus `longest_replay_ms`. Otherwise, a late
     /// duplicate would be applied again. `topics` has each topic's retention in milliseconds, or `None` if the
     /// retention is unlimited.
-    ///
-    /// # Errors
-    /// Returns [`Error::Forgets`] for the first topic that fails the check.
     pub fn check(&self, topics: &BTreeMap<String, Option<u64>>) -> Result<(), Error> {
         let outlives = |topic_ms: Option<u64>| {
             let needed_ms = topic_ms.map(|ms| ms.saturating_add(self.longest_replay_ms));
@@ -155,9 +152,6 @@ async fn prune_expired(db: &DatabaseConnection, consumer: &str, options: &Option
 ///
 /// Each transaction deletes at most `chunk_rows` rows. Several replicas can prune at once, because each skips the rows
 /// that another has locked. The call is cancellation safe: committed chunks stay deleted.
-///
-/// # Errors
-/// Returns an error if a transaction fails or times out.
 pub async fn prune(
     db: &DatabaseConnection,
     consumer: &str,

@@ -18,18 +18,12 @@ pub enum Schema {
 
 impl Schema {
     /// Uses no named statement, so that it works behind any pooler.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn read(client: &Client) -> Result<Self, tokio_postgres::Error> {
         let row = client.query_typed_one(QUERY, &[]).await?;
         Ok(Self::new(row.try_get("is_installed")?, row.try_get("is_current")?))
     }
 
     /// Like [`Self::read`], for a SeaORM connection.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn read_on_pool(db: &impl ConnectionTrait) -> Result<Self, DbErr> {
         let row = db.query_one_raw(Statement::from_string(DbBackend::Postgres, QUERY)).await?;
         let Some(row) = row else { return Ok(Self::Missing) };

@@ -111,7 +111,8 @@ pub fn record_of(row: &Row) -> Result<RawRecord<'_>, Error> {
     })
 }
 
-/// Makes the failed events among `rows` due, ahead of other retries. Call [`reconcile`] afterwards.
+/// Schedules an immediate retry of the failed events among `rows`, ahead of other retries. Call [`reconcile`]
+/// afterwards.
 pub async fn wake(session: Session<'_>, rows: &[i64]) -> Result<(), Error> {
     query_rows(session, include_str!("../sql/waiting/wake.sql"), rows).await.map(drop)
 }

@@ -77,8 +77,8 @@ pub async fn create(
     Ok(found)
 }
 
-/// Returns the default settings for a new topic, or `None` if it exists. Those are `options.partitions` partitions, a
-/// week's retention, and one replica for each broker, up to 3.
+/// Returns the default settings for a new topic, or `None` if it exists. The defaults are `options.partitions`
+/// partitions, a week's retention, and one replica for each broker, up to 3.
 pub async fn spec_if_missing(options: &KafkaOptions, name: &str) -> Result<Option<TopicSpec>, Error> {
     if topics(options, SPEC_TIMEOUT).await?.contains_key(name) {
         return Ok(None);
@@ -98,10 +98,6 @@ pub async fn spec_if_missing(options: &KafkaOptions, name: &str) -> Result<Optio
 
 /// Checks that each topic in `names` exists with the partition count in `options`. A different count would move
 /// aggregates between partitions.
-///
-/// # Errors
-/// Returns an error if the broker is unreachable, a topic is missing or has a different partition count, or an ACL
-/// denies access to a topic.
 pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) -> Result<(), Error> {
     let found = topics(options, timeout).await?;
     for name in names {
@@ -132,9 +128,6 @@ async fn wait_until_listed(options: &KafkaOptions, topic: &str, timeout: Duratio
 }
 
 /// Deletes the topics in `names`, and ignores any that do not exist.
-///
-/// # Errors
-/// Returns an error if the broker is unreachable or refuses the request.
 pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -> Result<(), Error> {
     let admin = admin_client(options).await?;
     let results = admin
@@ -166,9 +159,6 @@ pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMa
 }
 
 /// The number of live brokers.
-///
-/// # Errors
-/// Returns the same errors as [`topics`].
 pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<usize, Error> {
     Ok(broker_ids(options, timeout).await?.len())
 }
@@ -179,9 +169,6 @@ pub(crate) async fn broker_ids(options: &KafkaOptions, timeout: Duration) -> Res
 
 /// Whether the Kafka ACLs deny this client access to `topic`. [`topics`] cannot show that, because the broker silently
 /// omits denied topics from the list of all topics.
-///
-/// # Errors
-/// Returns the same errors as [`topics`].
 pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
     let metadata = metadata(options, Some(topic.to_owned()), timeout).await?;
     let mut errors = metadata.topics().iter().filter_map(|topic| topic.error());
@@ -189,9 +176,6 @@ pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -
 }
 
 /// Deletes the records of a partition below `offset`, as retention would. For tests.
-///
-/// # Errors
-/// Returns an error if the broker is unreachable or refuses the request.
 pub async fn delete_records(
     options: &KafkaOptions,
     topic: &str,

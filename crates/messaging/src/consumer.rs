@@ -56,9 +56,6 @@ impl Consumer {
     ///
     /// `name` is the consumer's name in the inbox. Records that cannot be applied go to the topic `<topic>.<name>.dlq`.
     /// If that topic does not exist, the member keeps trying to write its first dead letter and consumes nothing else.
-    ///
-    /// # Errors
-    /// Returns an error if librdkafka rejects the settings or the subscription.
     pub fn new(
         kafka: &KafkaOptions,
         options: &ConsumerOptions,

@@ -54,16 +54,12 @@ impl DeadLetters {
     /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them. Until all are
     /// written, the caller must not commit the offset of any record that it passed in.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
-        self.write_and_report(letters).await;
+        self.write_once(letters).await;
         letters.first().map_or(Ok(()), |(record, _)| Err(Error::DeadLetter(record.place().to_string())))
     }
 
-    /// Tries once to write `letters`, and returns the ack of each one that was written.
-    pub async fn write_once(&mut self, mut letters: Vec<(&Received, String)>) -> Vec<Option<Ack>> {
-        self.write_and_report(&mut letters).await
-    }
-
-    async fn write_and_report(&mut self, letters: &mut Vec<(&Received, String)>) -> Vec<Option<Ack>> {
+    /// Like [`Self::write`], but returns one entry for each of `letters`: its ack, or `None` if it was not written.
+    pub async fn write_once(&mut self, letters: &mut Vec<(&Received, String)>) -> Vec<Option<Ack>> {
         let total = letters.len();
         if total == 0 {
             return Vec::new();

@@ -18,9 +18,6 @@ pub struct EmbeddedBroker(MockCluster<'static, DefaultProducerContext>);
 
 impl EmbeddedBroker {
     /// Starts a broker on a free loopback port. `topics` lists each topic's name and partition count.
-    ///
-    /// # Errors
-    /// Returns an error if librdkafka cannot start the mock cluster or create a topic.
     pub fn start(topics: &[(String, usize)]) -> Result<Self, Error> {
         let cluster = MockCluster::new(1).map_err(Error::kafka("failed to start the embedded broker"))?;
         for (topic, partitions) in topics {
@@ -56,9 +53,6 @@ impl EmbeddedBroker {
     }
 
     /// Removes or restores a partition's leader. For tests.
-    ///
-    /// # Errors
-    /// Returns an error if the mock cluster rejects the change.
     pub fn set_leader(&self, topic: &str, partition: usize, has_leader: bool) -> Result<(), Error> {
         let partition = i32::try_from(partition).unwrap_or(i32::MAX);
         self.0
@@ -67,9 +61,6 @@ impl EmbeddedBroker {
     }
 
     /// Delays every later response by `latency`. For tests.
-    ///
-    /// # Errors
-    /// Returns an error if the mock cluster rejects the change.
     pub fn delay(&self, latency: Duration) -> Result<(), Error> {
         self.0
             .broker_round_trip_time(1, latency)

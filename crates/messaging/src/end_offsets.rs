@@ -17,9 +17,6 @@ pub struct Ends {
 
 impl Ends {
     /// Creates a client for `topic`. `timeout` applies to this call and to each later request.
-    ///
-    /// # Errors
-    /// Returns an error if the broker is unreachable or the topic does not exist.
     pub async fn of(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<Self, Error> {
         let found = admin::topics(options, timeout).await?.get(topic).copied();
         let partitions = found.ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
@@ -39,9 +36,6 @@ impl Ends {
 
     /// Returns the sum of the partitions' end offsets. Without transactions, that is the number of records ever written
     /// to the topic. Retries while a partition has no leader.
-    ///
-    /// # Errors
-    /// Returns an error if the broker refuses the request or does not respond in time.
     pub async fn sum(&self) -> Result<i64, Error> {
         admin::retry_while_leaderless(self.timeout, || self.fetch_sum()).await
     }

@@ -4,15 +4,11 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 /// An error from a Kafka operation.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Error {
-    /// An error from librdkafka.
+    /// An error from librdkafka. `context` names the operation that failed.
     #[error("kafka: {context}")]
-    Kafka {
-        /// The operation that failed.
-        context: &'static str,
-        /// The error that librdkafka returned.
-        source: KafkaError,
-    },
+    Kafka { context: &'static str, source: KafkaError },
     /// No broker answered a metadata request in time. The string lists the bootstrap brokers.
     #[error("no broker is reachable at {0} or at its advertised addresses")]
     BrokerAway(String),
@@ -21,30 +17,13 @@ pub enum Error {
         "topic `{topic}`: timed out reading partitions {partitions:?} to the end; a transaction may still \
          be open"
     )]
-    EndNotReached {
-        /// The topic's name.
-        topic: String,
-        /// The partitions that still have unread records.
-        partitions: Vec<i32>,
-    },
+    EndNotReached { topic: String, partitions: Vec<i32> },
     /// A topic's partition count differs from the configured one.
     #[error("topic `{topic}` has {found} partition(s), expected {declared}")]
-    PartitionCount {
-        /// The topic's name.
-        topic: String,
-        /// The partition count that the broker reports.
-        found: usize,
-        /// The configured partition count.
-        declared: usize,
-    },
+    PartitionCount { topic: String, found: usize, declared: usize },
     /// A topic's configuration or metadata could not be read, or access to the topic was denied.
     #[error("topic `{topic}`: {problem}")]
-    Configuration {
-        /// The topic's name.
-        topic: String,
-        /// A description of the problem.
-        problem: String,
-    },
+    Configuration { topic: String, problem: String },
     /// A required topic does not exist.
     #[error("topic `{0}` does not exist")]
     NoTopic(String),

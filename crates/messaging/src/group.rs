@@ -42,9 +42,6 @@ pub struct Group {
 
 impl Group {
     /// Creates the client, which connects in the background. Needs a tokio runtime.
-    ///
-    /// # Errors
-    /// Returns an error if the client settings are invalid.
     pub fn new(options: &KafkaOptions, group: &str) -> Result<Self, Error> {
         let mut config = options.long_lived_client("brew-offsets");
         config
@@ -65,34 +62,22 @@ impl Group {
     }
 
     /// Returns the oldest offset that Kafka still retains in each partition of `topics`.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn starts(&self, topics: &[String]) -> Result<Offsets, Error> {
         self.list_offsets(topics, Offset::Beginning).await
     }
 
     /// Returns the end offset of each partition of `topics`, which is the offset that its next record will get.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn ends(&self, topics: &[String]) -> Result<Offsets, Error> {
         self.list_offsets(topics, Offset::End).await
     }
 
     /// For each partition, returns the offset of the first record whose timestamp is at or after `unix_ms` (a Unix time
     /// in milliseconds). The offset is `i64::MAX` if all records of the partition are older.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn at_time(&self, topics: &[String], unix_ms: i64) -> Result<Offsets, Error> {
         self.list_offsets(topics, Offset::Offset(unix_ms.max(0))).await
     }
 
     /// The group's committed offsets.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn committed(&self, topics: &[String]) -> Result<Committed, Error> {
         self.request("read committed offsets", topics, |client, partitions| {
             let list = committed_offsets(client, &partitions)?;
@@ -104,9 +89,6 @@ impl Group {
 
     /// Whether one of Brew's consumers, which also store their offsets in their database, has committed any of the
     /// group's offsets.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn is_tracked(&self, topics: &[String]) -> Result<bool, Error> {
         self.request("read committed offsets", topics, |client, partitions| {
             let list = committed_offsets(client, &partitions)?;
@@ -116,9 +98,6 @@ impl Group {
     }
 
     /// Whether the group `name` has members and is not rebalancing.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn is_stable(&self, name: &str) -> Result<bool, Error> {
         Ok(!self.members(name).await?.is_empty())
     }
@@ -161,9 +140,6 @@ impl Group {
     }
 
     /// Commits `offsets` with `metadata`. The group must have no members.
-    ///
-    /// # Errors
-    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn commit(&self, offsets: Offsets, metadata: String) -> Result<(), Error> {
         let topics: Vec<String> = offsets.topics();
         self.request("commit offsets", &topics, move |client, partitions| {

@@ -2,8 +2,7 @@
 #![expect(unsafe_code, reason = "the rdkafka crate has no safe functions for this")]
 
 use std::{
-    collections::BTreeMap,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::{CStr, CString},
     ptr,
     time::Duration,
@@ -271,16 +270,14 @@ fn describe_group_at(
         let group = *groups;
         check(c::rd_kafka_error_code(c::rd_kafka_ConsumerGroupDescription_error(group)))?;
 
-        let members = (0..c::rd_kafka_ConsumerGroupDescription_member_count(group)).map(|index| {
-            let member = c::rd_kafka_ConsumerGroupDescription_member(group, index);
-            let id = CStr::from_ptr(c::rd_kafka_MemberDescription_client_id(member));
-            let host = CStr::from_ptr(c::rd_kafka_MemberDescription_host(member));
-            format!("{}{}", id.to_string_lossy(), host.to_string_lossy())
-        });
-
+        let mut members = Vec::new();
         let mut topics = BTreeSet::new();
         for index in 0..c::rd_kafka_ConsumerGroupDescription_member_count(group) {
             let member = c::rd_kafka_ConsumerGroupDescription_member(group, index);
+            let id = CStr::from_ptr(c::rd_kafka_MemberDescription_client_id(member));
+            let host = CStr::from_ptr(c::rd_kafka_MemberDescription_host(member));
+            members.push(format!("{}{}", id.to_string_lossy(), host.to_string_lossy()));
+
             let assignment = c::rd_kafka_MemberDescription_assignment(member);
             let Some(list) = c::rd_kafka_MemberAssignment_partitions(assignment).as_ref() else { continue };
             for position in 0..list.cnt as usize {
@@ -291,6 +288,6 @@ fn describe_group_at(
 
         let state = c::rd_kafka_ConsumerGroupDescription_state(group);
         let is_stable = state == c::rd_kafka_consumer_group_state_t::RD_KAFKA_CONSUMER_GROUP_STATE_STABLE;
-        Ok(GroupDescription { is_stable, members: members.collect(), topics })
+        Ok(GroupDescription { is_stable, members, topics })
     }
 }

@@ -283,24 +283,20 @@ impl KafkaOptions {
         let linger_ms = if is_pool_off { "5" } else { "0" };
 
         let mut config = self.client(client_id);
-        let fixed: BTreeMap<&str, String> = BTreeMap::from([
-            ("enable.idempotence", "true".to_owned()),
-            ("acks", "all".to_owned()),
-            ("max.in.flight.requests.per.connection", "1".to_owned()),
-            ("enable.gapless.guarantee", "true".to_owned()),
-            ("message.timeout.ms", "0".to_owned()),
-            (PARTITIONER, self.partitioner().property().to_owned()),
-            ("linger.ms", linger_ms.to_owned()),
-            ("compression.type", "lz4".to_owned()),
-            ("message.max.bytes", self.max_message_bytes.to_string()),
-            ("batch.size", (self.max_message_bytes / 2).to_string()),
-            ("queue.buffering.max.messages", "100000".to_owned()),
-            ("queue.buffering.max.kbytes", "65536".to_owned()),
-            ("topic.metadata.propagation.max.ms", "5000".to_owned()),
-        ]);
-        for (key, value) in fixed {
-            config.set(key, value);
-        }
+        config
+            .set("enable.idempotence", "true")
+            .set("acks", "all")
+            .set("max.in.flight.requests.per.connection", "1")
+            .set("enable.gapless.guarantee", "true")
+            .set("message.timeout.ms", "0")
+            .set(PARTITIONER, self.partitioner().property())
+            .set("linger.ms", linger_ms)
+            .set("compression.type", "lz4")
+            .set("message.max.bytes", self.max_message_bytes.to_string())
+            .set("batch.size", (self.max_message_bytes / 2).to_string())
+            .set("queue.buffering.max.messages", "100000")
+            .set("queue.buffering.max.kbytes", "65536")
+            .set("topic.metadata.propagation.max.ms", "5000");
         self.with_overrides(config)
     }
 }

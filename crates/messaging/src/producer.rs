@@ -107,9 +107,6 @@ pub struct Producer {
 
 impl Producer {
     /// Creates a producer and fetches the topic metadata within `timeout`.
-    ///
-    /// # Errors
-    /// Returns an error if the settings are invalid, or if the broker is unreachable or refuses the connection.
     pub async fn connect(options: &KafkaOptions, client_id: &str, timeout: Duration) -> Result<Self, Error> {
         Self::connect_with_linger(options, client_id, pool::DEFAULT_LINGER, timeout).await
     }
@@ -172,9 +169,6 @@ impl Producer {
     }
 
     /// Fetches the list of topics and their partition counts again.
-    ///
-    /// # Errors
-    /// Returns an error if the broker refuses the connection or does not respond within `timeout`.
     pub async fn refresh_topics(&mut self, timeout: Duration) -> Result<(), Error> {
         let metadata = self.fetch_metadata(timeout).await?;
         self.topics.update(&metadata);
@@ -185,7 +179,7 @@ impl Producer {
         let handle = self.first.handle.clone();
         let request = tokio::task::spawn_blocking(move || handle.client().fetch_metadata(None, timeout));
         request.await?.map_err(|_| {
-            self.poll_events();
+            self.first.poll_events();
             self.acks
                 .take_refused_connection()
                 .unwrap_or_else(|| Error::BrokerAway(self.options.brokers.clone()))
@@ -260,10 +254,6 @@ impl Producer {
             deadline,
         };
         self.send_batch(batch).await
-    }
-
-    fn poll_events(&self) {
-        self.first.poll_events();
     }
 
     /// Closes the producer and discards its unsent records. This takes up to 250 ms and does not block the runtime.

@@ -46,9 +46,6 @@ pub async fn read_all(
 
 /// Calls `visit` for every record that `topic` has now, and returns the final `state`. Unlike [`read_all`], this works
 /// for topics that do not fit in memory. Each partition is read in offset order, but partitions are interleaved.
-///
-/// # Errors
-/// Returns the same errors as [`read_all`].
 pub async fn fold<T: Send + 'static>(
     options: &KafkaOptions,
     topic: &str,
@@ -79,9 +76,6 @@ pub struct PartitionChunk {
 ///
 /// If `offset` is beyond the partition's end, the topic must have been deleted and created again. Reading then starts
 /// at the beginning of the partition.
-///
-/// # Errors
-/// Returns the same errors as [`read_all`].
 pub async fn read_from(
     options: &KafkaOptions,
     topic: &str,
@@ -152,9 +146,6 @@ impl RangeReader {
     }
 
     /// The next records, in offset order within each partition, or `None` at the end.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`read_all`].
     pub async fn next_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
         if let Some(batch) = self.records.recv().await {
             return Ok(Some(batch));

@@ -25,9 +25,6 @@ pub async fn retentions(
 }
 
 /// Whether `topic` is compacted, which lets the broker remove a record if a later record has the same key.
-///
-/// # Errors
-/// Returns the same errors as [`retentions`].
 pub async fn is_compacted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
     Ok(topic_settings(options, topic, timeout).await?.is_compacted)
 }

@@ -1,4 +1,4 @@
-//! Reads what a consumer needs to check its position in a partition.
+//! Reads the offsets and the topic id with which a consumer checks its position in a partition.
 
 use std::collections::BTreeMap;
 

@@ -49,13 +49,10 @@ pub enum Error {
     Bug(#[from] seeded::NoSuchBug),
 }
 
-static ARMED: OnceLock<Option<CrashPoint>> = OnceLock::new();
+static ARMED: OnceLock<CrashPoint> = OnceLock::new();
 
 /// Enables the faults that the environment variables [`VARIABLE`], [`seeded::VARIABLE`] and `FAILPOINTS` ask for. Call
 /// it once at start-up.
-///
-/// # Errors
-/// Returns an error if a variable requests a fault that this build does not have.
 pub fn arm_from_env() -> Result<(), Error> {
     if let Ok(points) = std::env::var("FAILPOINTS") {
         if !fail::has_failpoints() {
@@ -68,16 +65,11 @@ pub fn arm_from_env() -> Result<(), Error> {
     // The deliberate bugs in `seeded` are implemented as fail points. Enable them after `FailScenario::setup`, because
     // it clears all fail points.
     seeded::arm_from_env()?;
+
+    let Ok(name) = std::env::var(VARIABLE) else { return Ok(()) };
     let all = [CrashPoint::AfterAckBeforeMark, CrashPoint::AfterCommitBeforeOffset];
-    let point = match std::env::var(VARIABLE) {
-        Err(_) => None,
-        Ok(name) => {
-            Some(all.into_iter().find(|point| point.name() == name).ok_or(Error::UnknownPoint(name))?)
-        }
-    };
-    if let Some(point) = point {
-        tracing::warn!(point = point.name(), "FAULT INJECTION: this process will abort on purpose");
-    }
+    let point = all.into_iter().find(|point| point.name() == name).ok_or(Error::UnknownPoint(name))?;
+    tracing::warn!(point = point.name(), "FAULT INJECTION: this process will abort on purpose");
     ARMED.get_or_init(|| point);
     Ok(())
 }
@@ -85,7 +77,7 @@ pub fn arm_from_env() -> Result<(), Error> {
 /// Aborts the process if [`VARIABLE`] selected `point`. Prints one `CRASH` line first. Nothing is unwound, drained or
 /// flushed.
 pub fn crash_if_armed(point: CrashPoint, detail: impl FnOnce() -> String) {
-    if ARMED.get().copied().flatten() == Some(point) {
+    if ARMED.get() == Some(&point) {
         // Avoid `println!`, which would panic before the abort if standard output is closed.
         let mut out = std::io::stdout().lock();
         let _closed = writeln!(out, "CRASH {}: {}", point.name(), detail()).and_then(|()| out.flush());

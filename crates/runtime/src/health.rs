@@ -94,9 +94,6 @@ where
 }
 
 /// Serves the admin port until `shutdown`.
-///
-/// # Errors
-/// Returns an error if the address cannot be bound.
 pub async fn serve_admin(
     address: SocketAddr,
     health: Health,

@@ -12,9 +12,6 @@ use tokio_util::sync::CancellationToken;
 const TRIM_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Returns the allocator's free pages at intervals, until `shutdown`.
-///
-/// # Errors
-/// Returns an error if the runtime cancels the blocking call.
 pub async fn return_freed_memory(shutdown: CancellationToken) -> Result<(), JoinError> {
     while shutdown.run_until_cancelled(tokio::time::sleep(TRIM_INTERVAL)).await.is_some() {
         spawn_blocking(trim).await?;

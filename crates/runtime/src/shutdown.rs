@@ -51,9 +51,6 @@ impl Drop for UnsavedWork {
 /// The deadline is needed because the process can hang on an unreachable dependency while it drains, closes clients or
 /// flushes spans. Abandoning these steps is safe. Postgres rolls back open transactions. Outbox rows that are not yet
 /// marked as published are sent again, and records whose offsets are not yet committed are consumed again.
-///
-/// # Errors
-/// Returns an error if the signal handlers cannot be installed.
 pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<CancellationToken> {
     // The signals have their own thread and runtime, because a write to a full log pipe can block every other thread.
     // The deadline must also hold while the main runtime shuts down and waits for its blocking tasks.

@@ -7,34 +7,20 @@ use tokio_util::sync::CancellationToken;
 
 /// The reason for an abnormal exit or a failed health check.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Error {
     /// A task returned an error.
     #[error("{name} failed")]
-    Failed {
-        /// The task's name.
-        name: &'static str,
-        /// The task's error.
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
+    Failed { name: &'static str, source: Box<dyn std::error::Error + Send + Sync> },
     /// A task panicked, which indicates a bug.
     #[error("a task panicked")]
     Panicked(#[from] JoinError),
     /// Some tasks did not finish within the grace period.
     #[error("{left} task(s) did not drain within {grace_ms} ms")]
-    Undrained {
-        /// The number of unfinished tasks.
-        left: usize,
-        /// The grace period, in milliseconds.
-        grace_ms: u128,
-    },
+    Undrained { left: usize, grace_ms: u128 },
     /// The admin port did not respond.
     #[error("no response from {address}")]
-    NoAnswer {
-        /// The address that was queried.
-        address: SocketAddr,
-        /// The HTTP client's error.
-        source: reqwest::Error,
-    },
+    NoAnswer { address: SocketAddr, source: reqwest::Error },
     /// The service is not ready. The text lists the parts of the service that are not ready, such as its database.
     #[error("not ready: {0}")]
     NotReady(String),

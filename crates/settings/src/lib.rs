@@ -23,6 +23,7 @@ const OWN_VARIABLES: [&str; 6] =
 
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Error {
     /// The `config` crate failed to merge the defaults, the settings file and the environment variables.
     #[error("settings cannot be read: {0}")]
@@ -38,24 +39,13 @@ pub enum Error {
     UnreadableFile(PathBuf, io::Error),
     /// The settings file is not valid TOML. The message omits the line's text, because it may contain a password.
     #[error("settings file {}, line {line}: {why}", .file.display())]
-    NoToml {
-        /// The file's path.
-        file: PathBuf,
-        /// The number of the first invalid line, starting at 1.
-        line: usize,
-        /// The parser's message.
-        why: String,
-    },
+    NoToml { file: PathBuf, line: usize, why: String },
     /// Some keys are unknown or have a value of the wrong type. There is one message for each such key.
-    #[error("{}", report(.0))]
+    #[error("{} setting(s) cannot be used:\n  {}", .0.len(), .0.join("\n  "))]
     Invalid(Vec<String>),
     /// A value has the right type, but the service does not accept it.
     #[error("`{}` cannot be used: {}", .0.path(), .0.inner())]
     Value(#[from] serde_path_to_error::Error<serde_json::Error>),
-}
-
-fn report(problems: &[String]) -> String {
-    format!("{} setting(s) cannot be used:\n  {}", problems.len(), problems.join("\n  "))
 }
 
 /// Loads settings from `defaults`, then `file`, then the variables in `env` that start with `BREW__`.

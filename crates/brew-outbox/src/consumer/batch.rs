@@ -110,7 +110,7 @@ impl Consumer {
 
             let culprit = culprit.filter(|culprit| match error.kind {
                 ErrorKind::Data => is_running && self.invalid_data_waits,
-                // A draining consumer cannot set an event aside, so it isolates only those that may be bad.
+                // A draining consumer cannot let an event wait, so it isolates only events that may be bad.
                 _ => is_running || *culprit == Culprit::Event,
             });
             let (Some(isolation), Some(culprit)) = (&self.isolation, culprit) else { return Err(error) };

@@ -1,4 +1,4 @@
-//! What a consumer passes to its handler, and what it expects back.
+//! The trait of a consumer's handler, and the types of its arguments.
 
 use std::sync::OnceLock;
 

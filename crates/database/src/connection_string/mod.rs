@@ -130,9 +130,6 @@ impl ConnectionString {
     }
 
     /// Returns the connection string `text` with its `schema` parameter set to `schema`.
-    ///
-    /// # Errors
-    /// Returns an error if `text` cannot be parsed.
     pub fn with_schema(text: &str, schema: &str) -> Result<String, ConnectionStringError> {
         let (text, mut wanted) = (text.trim(), text.parse::<Self>()?);
         wanted.add("schema", schema.to_owned())?;
@@ -203,9 +200,6 @@ impl ConnectionString {
 
     /// Deserializes and validates a connection string. Use it with `#[serde(deserialize_with)]`, so that an error names
     /// the setting. An empty string is accepted and means "not set".
-    ///
-    /// # Errors
-    /// Returns an error if the string cannot be parsed.
     pub fn checked<'de, D: Deserializer<'de>>(setting: D) -> Result<SecretString, D::Error> {
         let text = SecretString::deserialize(setting)?;
         if !text.expose_secret().is_empty() {

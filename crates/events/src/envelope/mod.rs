@@ -15,18 +15,14 @@ pub use place::{Place, PlaceError};
 
 /// Why a record cannot be decoded. Every cause is permanent, so a retry would fail in the same way.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum DecodeError {
     /// A required header is missing.
     #[error("header `{0}` is missing")]
     MissingHeader(&'static str),
     /// A header has an invalid value.
     #[error("header `{name}` is {problem}")]
-    BadHeader {
-        /// The header's name.
-        name: &'static str,
-        /// The reason why the value is invalid.
-        problem: &'static str,
-    },
+    BadHeader { name: &'static str, problem: &'static str },
     /// The `event-type` header holds an unknown type.
     #[cfg(feature = "shop")]
     #[error("unknown event type `{0}`")]
@@ -34,12 +30,7 @@ pub enum DecodeError {
     /// The type in the `event-type` header differs from the type in the payload.
     #[cfg(feature = "shop")]
     #[error("header `event-type` is `{header}`, but the payload's type is `{payload}`")]
-    TypeMismatch {
-        /// The type in the header.
-        header: String,
-        /// The type in the payload.
-        payload: &'static str,
-    },
+    TypeMismatch { header: String, payload: &'static str },
     /// The aggregate id in the payload or in the record key differs from the `aggregate-id` header.
     #[cfg(feature = "shop")]
     #[error("the record's key and its payload name different aggregates")]

@@ -1,7 +1,7 @@
 //! The librdkafka client of one group member: its settings, its errors, and its requests.
 
 use std::{
-    sync::{Arc, MutexGuard, OnceLock, atomic::Ordering::Relaxed},
+    sync::{Arc, MutexGuard, OnceLock},
     time::Duration,
 };
 
@@ -113,7 +113,7 @@ impl Client {
         }
     }
 
-    /// Leaves the group, and joins it again with a new client. Returns `None` if `shutdown` comes first.
+    /// Leaves the group, and joins it again with a new client. Returns `None` if `shutdown` is cancelled meanwhile.
     pub(super) async fn replace(self, shutdown: &CancellationToken) -> Option<Self> {
         let kafka = self.kafka.clone();
         let options = self.options.clone();
@@ -202,11 +202,6 @@ impl Client {
         if closing.await.is_err() {
             tracing::warn!("the consumer panicked while closing");
         }
-    }
-
-    /// The number of rebalances that have changed this member's partitions.
-    pub(super) fn rebalances(&self) -> usize {
-        self.inner.context().rebalances.load(Relaxed)
     }
 
     /// Returns the current error if only an operator can fix it.

@@ -8,7 +8,7 @@ use telemetry::Reason;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind}: {reason}")]
 pub struct ApplyError {
-    /// Decides what the consumer does next.
+    /// Determines whether the consumer retries, splits or dead-letters the batch.
     pub kind: ErrorKind,
     /// The description.
     pub reason: Reason,

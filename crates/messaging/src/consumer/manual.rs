@@ -60,7 +60,7 @@ impl ManualMember {
     /// The number of rebalances that have changed this member's partitions.
     #[must_use]
     pub fn rebalances(&self) -> usize {
-        self.client.rebalances()
+        self.client.context().rebalances.load(Relaxed)
     }
 
     /// Whether the member has owned `name` without a break since [`Self::take_assigned`] returned it.

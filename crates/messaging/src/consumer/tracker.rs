@@ -67,7 +67,7 @@ impl<'a> Tracker<'a> {
         steps
     }
 
-    /// Whether another member may now own a waiting record, or one that would have to queue behind it.
+    /// Whether another member may now own a waiting record, or a record that would have to queue behind it.
     pub(super) fn may_have_lost(&self, waiting: &Waiting) -> bool {
         !waiting.is_empty() && self.client.context().has_revocation.load(Relaxed)
     }
@@ -158,9 +158,9 @@ impl<'a> Tracker<'a> {
 
     /// Starts to track the partitions whose committed offsets an offset check has just copied to the database.
     ///
-    /// Those offsets lack [`METADATA`](crate::offsets::METADATA), so this commits them again. librdkafka commits only
-    /// offsets that have changed. On an idle partition the metadata would stay missing, and the next member would not
-    /// notice a restore.
+    /// The committed offsets lack [`METADATA`](crate::offsets::METADATA), so this commits them again. librdkafka
+    /// commits only offsets that have changed. On an idle partition the metadata would stay missing, and the next
+    /// member would not notice a restore.
     pub(super) async fn track_checked(&mut self, steps: &[Step]) {
         let untracked =
             steps.iter().filter(|step| self.client.expected().is_untracked(&step.topic, step.partition));

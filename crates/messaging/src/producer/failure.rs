@@ -6,15 +6,11 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 /// The reason why one record was refused, by either the producer or the broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum RefusedReason {
     /// The record exceeds the size limit.
     #[error("record of {bytes} bytes is over the limit of {limit}")]
-    TooLarge {
-        /// The record's size in bytes.
-        bytes: usize,
-        /// The size limit in bytes.
-        limit: usize,
-    },
+    TooLarge { bytes: usize, limit: usize },
     /// The topic did not exist at the last metadata fetch.
     #[error("unknown topic")]
     UnknownTopic,

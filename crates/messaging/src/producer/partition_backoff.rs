@@ -187,7 +187,7 @@ impl Producer {
     }
 
     /// Runs after a phase with one record per partition. Starts skipping each partition that did not acknowledge its
-    /// record, and stops skipping each one that did. Returns whether any partition was unresponsive.
+    /// record, and stops skipping the other partitions. Returns whether any partition was unresponsive.
     pub(super) fn back_off_unresponsive(&mut self, batch: &Batch<'_>, phase: &Phase<'_>) -> bool {
         let mut unresponsive = Vec::new();
         let mut silent = BTreeSet::new();

@@ -19,7 +19,7 @@ const OVERHEAD_BYTES: usize = 1024;
 /// The limit per connection until the producer has timed a request.
 const INITIAL_REQUESTS: u32 = 8;
 
-/// The records of one call to [`Producer::send`], and what is known about them so far.
+/// The records of one call to [`Producer::send`], with their acks and refusals so far.
 pub(super) struct Batch<'a> {
     pub(super) records: Vec<Record<'a>>,
     /// An entry is `None` if the record's topic is unknown.

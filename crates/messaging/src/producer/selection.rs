@@ -1,7 +1,7 @@
 //! Chooses which of the sendable records fit into a phase.
 //!
-//! Each partition in a phase costs a request. A phase that cannot hold all records therefore takes few partitions,
-//! and starts with those of the oldest records. Records of one key stay in order. So do records of one partition.
+//! Each partition in a phase costs a request. A phase that cannot hold all records therefore takes few partitions, and
+//! starts with the partitions of the oldest records. Records of one key stay in order. So do records of one partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -16,10 +16,6 @@ impl Producer {
     /// from the previous producer with the same `transactional_id`. If the previous producer left a transaction open,
     /// the broker commits or aborts it before this method returns. The broker aborts any transaction that stays open
     /// for longer than `transaction_timeout`.
-    ///
-    /// # Errors
-    /// Returns an error if the broker is unreachable, refuses the request or does not finish the previous transaction
-    /// within `timeout`.
     pub async fn connect_transactional(
         options: &KafkaOptions,
         client_id: &str,
@@ -90,7 +86,7 @@ impl Producer {
         loop {
             tokio::select! {
                 result = &mut call => return result?.map_err(Error::kafka(context)),
-                () = tokio::time::sleep(ACK_POLL_INTERVAL) => self.poll_events(),
+                () = tokio::time::sleep(ACK_POLL_INTERVAL) => self.first.poll_events(),
             }
         }
     }
