@@ -164,7 +164,7 @@ impl Clients {
             records.push((&ticket.event.record, format!("{reason}{ending}")));
         }
 
-        let acks = self.dead_letters.lock().await.write_once(records).await;
+        let acks = self.dead_letters.lock().await.write_once(&mut records).await;
         Done::DeadLettered(letters, acks)
     }
 
