@@ -224,11 +224,12 @@ async fn running_consumer_waits_until_an_old_inbox_is_migrated() {
     let downgrade = "drop table inbox_offsets; delete from seaql_migrations where version >= 'inbox_0006'";
     fixture.database.execute(downgrade).await;
     let shutdown = CancellationToken::new();
-    let consumer = tokio::spawn(fixture.consumer.clone().run(each(record), shutdown.clone()));
+    let mut consumer = tokio::spawn(fixture.consumer.clone().run(each(record), shutdown.clone()));
     fixture.publish(&fixture.append_sql(1, 10)).await;
 
     let applied = async || fixture.database.number("select count(*) from seen").await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    let ended = tokio::time::timeout(Duration::from_secs(2), &mut consumer).await;
+    assert!(ended.is_err(), "the consumer ended instead of waiting: {ended:?}");
     assert_eq!(applied().await, 0);
 
     outbox::install::install(&fixture.database.client().await, &inbox::migrations(), None).await.unwrap();
