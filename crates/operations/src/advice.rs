@@ -22,7 +22,6 @@ pub struct Advisor {
 
 impl Advisor {
     /// The options that select the settings and the local servers, but no single database.
-    #[must_use]
     pub fn shared(&self) -> String {
         let config =
             self.config.iter().map(|file| format!(" --config {}", shell_word(&file.to_string_lossy())));
@@ -30,25 +29,21 @@ impl Advisor {
     }
 
     /// The option `--profile`.
-    #[must_use]
     pub fn profile(&self) -> String {
         self.profile.iter().map(|name| format!(" --profile {}", shell_word(name))).collect()
     }
 
     /// The options of `brewctl inbox` and `brewctl dlq`.
-    #[must_use]
-    pub fn for_inbox(&self, database: &Database) -> String {
+    pub(crate) fn for_inbox(&self, database: &Database) -> String {
         self.shared() + &self.source(database).unwrap_or_else(|| format!(" --url {}", url_word(database)))
     }
 
     /// Like [`Self::for_inbox`], but also selects one of the inbox's consumers.
-    #[must_use]
     pub fn for_consumer(&self, name: &str, database: &Database) -> String {
         format!(" --of {}{}", shell_word(name), self.for_inbox(database))
     }
 
     /// The options of `brewctl outbox` and `brewctl doctor`, which refuse a URL that `--config` lacks.
-    #[must_use]
     pub fn for_outbox(&self, database: &Database) -> String {
         match self.source(database) {
             Some(source) => self.shared() + &source,
@@ -57,7 +52,6 @@ impl Advisor {
     }
 
     /// Whether the publisher's settings, as far as they are known here, have `database`.
-    #[must_use]
     pub(crate) fn is_source(&self, database: &Database) -> bool {
         self.source(database).is_some()
     }
@@ -69,7 +63,6 @@ impl Advisor {
 }
 
 /// The database's URL for a shell. A URL with a secret is replaced by a variable.
-#[must_use]
 pub fn url_word(Database { name, url }: &Database) -> String {
     let parsed = url.parse::<ConnectionString>();
     // An unknown parameter may be another client's secret.
@@ -88,7 +81,6 @@ pub fn url_word(Database { name, url }: &Database) -> String {
 }
 
 /// A variable for the URL of the database or the consumer `name`. The shell fails while it is unset.
-#[must_use]
 pub(crate) fn unknown_url_word(name: &str) -> String {
     let suffix = name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let mut variable = format!("URL_OF_{suffix}");

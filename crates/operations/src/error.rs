@@ -5,8 +5,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "a name that says enough has no comment")]
 pub enum Error {
-    /// An argument is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The operation stopped early, and can be run again.
@@ -18,25 +18,19 @@ pub enum Error {
     /// One step of an operation failed. The string describes the step, and the boxed error is the cause.
     #[error("{0}")]
     Step(String, #[source] Box<Self>),
-    /// A connection string cannot be parsed.
     #[error(transparent)]
     Url(#[from] database::ConnectionStringError),
-    /// A Postgres statement failed.
     #[error(transparent)]
     Postgres(#[from] tokio_postgres::Error),
-    /// An outbox is unreachable or rejected the operation.
     #[error(transparent)]
     Outbox(#[from] outbox::Error),
-    /// An inbox is unreachable or rejected the operation.
     #[error(transparent)]
     Inbox(#[from] inbox::Error),
-    /// Kafka is unreachable or rejected the request.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
     /// A gRPC server is unreachable.
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
-    /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// The temporary file in which a `verify` command stores rows and records is damaged.

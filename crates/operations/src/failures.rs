@@ -6,7 +6,7 @@ use std::{
 };
 
 use events::{header, topic};
-use inbox::{Session, reasons::is_blocked_reason};
+use inbox::{Parameters, Session, reasons::is_blocked_reason};
 use messaging::{
     KafkaOptions,
     admin::topic_settings,
@@ -217,15 +217,13 @@ pub async fn waiting_failures(
 
     if can_read_receiver_tables(&client).await? {
         let tx = begin_search(&mut client).await?;
+        let values: &Parameters<'_> = &[
+            (&(limit as i64), Type::INT8),
+            (&header::EVENT_TYPE.as_bytes(), Type::BYTEA),
+            (&header::CLOUDEVENTS_TYPE.as_bytes(), Type::BYTEA),
+        ];
         rows = Session::new(tx.client(), consumer)
-            .query(
-                include_str!("consumers/failed_events.sql"),
-                &[
-                    (&(limit as i64), Type::INT8),
-                    (&header::EVENT_TYPE.as_bytes(), Type::BYTEA),
-                    (&header::CLOUDEVENTS_TYPE.as_bytes(), Type::BYTEA),
-                ],
-            )
+            .query(include_str!("consumers/failed_events.sql"), values)
             .await?;
         tx.commit().await?;
     }
@@ -288,7 +286,7 @@ pub async fn add_limits(failures: &mut [Failure], kafka: &KafkaOptions) {
 }
 
 /// Describes `letters`, which `queue` has just loaded.
-pub fn of_dead_letters(queue: &Queue, letters: &[DeadLetter]) -> impl Iterator<Item = Failure> {
+pub(crate) fn of_dead_letters(queue: &Queue, letters: &[DeadLetter]) -> impl Iterator<Item = Failure> {
     letters.iter().map(|letter| Failure {
         target: Target::new(Kind::DeadLetter, &queue.topic, position(&letter.received.place())),
         state: "dead-lettered",

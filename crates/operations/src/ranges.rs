@@ -7,7 +7,7 @@ use messaging::{KafkaOptions, Offsets, admin, reader::RangeReader};
 
 use crate::Result;
 
-/// The timeout for reading a whole dead letter topic.
+/// The timeout for reading a whole topic, or its offsets.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The records that Kafka has of `topic`.

@@ -27,7 +27,8 @@ pub async fn read<T, E: From<Error> + std::error::Error + 'static>(
     within(TIMEOUT, work).await.map_err(|error| ReadError::of(source, &error))
 }
 
-pub(crate) async fn within<T, E: From<Error>>(
+/// Runs `work` for at most `limit`.
+pub async fn within<T, E: From<Error>>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {

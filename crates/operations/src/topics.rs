@@ -33,7 +33,16 @@ impl TopicNames<'_> {
 
     /// Returns the Kafka settings for each of these topics.
     pub fn specs(&self, partitions: usize, replication: i32) -> Vec<TopicSpec> {
-        let plain = |name| spec(name, partitions, replication);
+        let plain = |name| TopicSpec {
+            name,
+            partitions,
+            replication,
+            // Keep accepting writes while one of a partition's Kafka replicas is down.
+            min_in_sync: (replication - 1).max(1),
+            retention_ms: WEEK_MS,
+            extra_bytes: 0,
+            compacted: false,
+        };
         let events = self.events.iter().map(|name| plain((*name).to_owned()));
         let dead = self
             .consumers
@@ -51,19 +60,6 @@ impl TopicNames<'_> {
 /// The shop's event and dead letter topics.
 pub fn topic_specs() -> Vec<TopicSpec> {
     TopicNames { outboxes: &[], ..TopicNames::SHOP }.specs(PARTITIONS, 1)
-}
-
-fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
-    TopicSpec {
-        name,
-        partitions,
-        replication,
-        // Keep accepting writes while one of a partition's Kafka replicas is down.
-        min_in_sync: (replication - 1).max(1),
-        retention_ms: WEEK_MS,
-        extra_bytes: 0,
-        compacted: false,
-    }
 }
 
 /// Creates the topics that do not exist yet. Returns one line per topic, which reports whether it was created or

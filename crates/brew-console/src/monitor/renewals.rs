@@ -6,11 +6,11 @@ use messaging::KafkaOptions;
 use operations::{
     dead_letters::{Renewer, Subscription},
     status::Consumers,
-    timed::ReadError,
+    timed::{self, ReadError},
 };
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 use super::sampled::{INTERVAL, Sampled};
@@ -60,14 +60,10 @@ async fn renew(
     subscription: &Subscription,
     kafka: &KafkaOptions,
 ) -> Result<Duration, ReadError> {
-    let cause = match timeout(TIMEOUT, Box::pin(renewer.renew(subscription, kafka))).await {
-        Ok(Ok(pause)) => return Ok(pause),
-        Ok(Err(error)) => telemetry::chain(&error),
-        Err(_) => format!("no answer within {TIMEOUT:?}"),
-    };
-
-    let topic = subscription.dead_letter_topic();
-    let message = format!("Cannot keep the dead letters of {topic} from expiring: {cause}");
-    tracing::warn!("{message}");
-    Err(ReadError(message))
+    timed::within(TIMEOUT, Box::pin(renewer.renew(subscription, kafka))).await.map_err(|error| {
+        let (topic, cause) = (subscription.dead_letter_topic(), telemetry::chain(&error));
+        let message = format!("Cannot keep the dead letters of {topic} from expiring: {cause}");
+        tracing::warn!("{message}");
+        ReadError(message)
+    })
 }

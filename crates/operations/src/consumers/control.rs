@@ -1,7 +1,7 @@
 //! Pauses, resumes, unwatches and retires a consumer, retires one of its topics, and accepts its gaps.
 
 use database::Decider;
-use inbox::{Session, gaps::merge_gaps, status::consumer_status, watches};
+use inbox::{Parameters, Session, gaps::merge_gaps, status::consumer_status, watches};
 use messaging::{KafkaOptions, group::Group};
 use tokio_postgres::types::Type;
 
@@ -263,11 +263,8 @@ pub(crate) async fn audit(
     decider: Decider<'_>,
 ) -> Result<()> {
     let Decider { who, why } = decider;
-    session
-        .query(
-            AUDIT,
-            &[(&action, Type::TEXT), (&subject, Type::TEXT), (&who, Type::TEXT), (&why, Type::TEXT)],
-        )
-        .await?;
+    let values: &Parameters<'_> =
+        &[(&action, Type::TEXT), (&subject, Type::TEXT), (&who, Type::TEXT), (&why, Type::TEXT)];
+    session.query(AUDIT, values).await?;
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use database::Decider;
-use inbox::{Session, waiting};
+use inbox::{Parameters, Session, waiting};
 use messaging::{KafkaOptions, group::Group};
 use tokio_postgres::{error::SqlState, types::Type};
 use uuid::Uuid;
@@ -67,17 +67,13 @@ pub async fn decide_waiting(
 
     // The rows are selected once, so that a successor which fails meanwhile is not skipped too.
     let includes_queued = action == Action::Discard && ids.is_some();
-    let selected = client
-        .query_typed(
-            SELECT,
-            &[
-                (&consumer, Type::TEXT),
-                (&ids, Type::INT8_ARRAY),
-                (&keys, Type::TEXT_ARRAY),
-                (&includes_queued, Type::BOOL),
-            ],
-        )
-        .await?;
+    let values: &Parameters<'_> = &[
+        (&consumer, Type::TEXT),
+        (&ids, Type::INT8_ARRAY),
+        (&keys, Type::TEXT_ARRAY),
+        (&includes_queued, Type::BOOL),
+    ];
+    let selected = client.query_typed(SELECT, values).await?;
 
     let mut effects = BTreeMap::new();
     for id in ids.unwrap_or_default() {
@@ -197,12 +193,8 @@ pub(crate) async fn store_ids(session: Session<'_>, ids: &[Uuid]) -> Result<BTre
 
 async fn record(session: Session<'_>, rows: &[i64], action: &str, decider: Decider<'_>) -> Result<()> {
     let Decider { who, why } = decider;
-    let sql = include_str!("record_decisions.sql");
-    session
-        .query(
-            sql,
-            &[(&rows, Type::INT8_ARRAY), (&action, Type::TEXT), (&who, Type::TEXT), (&why, Type::TEXT)],
-        )
-        .await?;
+    let values: &Parameters<'_> =
+        &[(&rows, Type::INT8_ARRAY), (&action, Type::TEXT), (&who, Type::TEXT), (&why, Type::TEXT)];
+    session.query(include_str!("record_decisions.sql"), values).await?;
     Ok(())
 }

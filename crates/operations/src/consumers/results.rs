@@ -1,7 +1,7 @@
 //! Reads from a consumer's database what became of given events.
 
 use futures::future::try_join_all;
-use inbox::Session;
+use inbox::{Parameters, Session};
 use tokio_postgres::{Client, Row, types::Type};
 use uuid::Uuid;
 
@@ -191,19 +191,15 @@ async fn read(
         waiting = session.query(WAITING, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
         skipped = session.query(SKIPPED, &[(&ids.as_slice(), Type::UUID_ARRAY)]).await?.pop();
     }
-    let stored = client
-        .query_typed(
-            IN_INBOX,
-            &[
-                (&event.outbox_id, Type::INT8),
-                (&event.event_id, Type::UUID),
-                (&subscription.consumer, Type::TEXT),
-                (&subscription.dead_letter_topic(), Type::TEXT),
-                (&event.records, Type::TEXT_ARRAY),
-                (&event.bridged_id, Type::UUID),
-            ],
-        )
-        .await?;
+    let values: &Parameters<'_> = &[
+        (&event.outbox_id, Type::INT8),
+        (&event.event_id, Type::UUID),
+        (&subscription.consumer, Type::TEXT),
+        (&subscription.dead_letter_topic(), Type::TEXT),
+        (&event.records, Type::TEXT_ARRAY),
+        (&event.bridged_id, Type::UUID),
+    ];
+    let stored = client.query_typed(IN_INBOX, values).await?;
 
     let mut result = ConsumerResult::unknown(&subscription.consumer);
     match (skipped, stored.first(), waiting) {

@@ -57,7 +57,12 @@ impl Discovery {
         let is_built_in = databases.is_built_in(database);
         let mut names = BTreeSet::from_iter(databases.service_of(database));
         if !is_built_in {
-            names.extend(consumers(pool, database, filter, databases.all().len() == 1).await?);
+            let mut client = pool.take(database).await?;
+            let step = format!("cannot read the inbox in {}", database.name);
+            names.extend(consumer_names(&mut client).await.context(step)?.active);
+            pool.give_back(database, client);
+            // A consumer may have no rows until it applies an event. With only one database, its inbox must be here.
+            names.extend(filter.consumer.filter(|_| databases.all().len() == 1).map(str::to_owned));
         }
         for consumer in names.iter().filter(|name| filter.consumer.is_none_or(|only| only == *name)) {
             if !is_built_in {
@@ -138,23 +143,4 @@ pub async fn consumed_topics(kafka: &KafkaOptions, name: &str, topics: &[String]
     let committed = Group::new(kafka, name)?.committed(topics).await?.offsets;
     let consumed = committed.iter().filter(|(_, _, offset)| *offset > 0).map(|(topic, ..)| topic.to_owned());
     Ok(consumed.collect::<BTreeSet<_>>().into_iter().collect())
-}
-
-/// Lists the consumers in a database's inbox. A consumer that has not applied any event yet may have no rows there, so
-/// the query misses it. If this is the only database (`is_only`), every consumer must have its inbox here. In that
-/// case, the consumer from `filter` is added to the list even if it has no rows.
-async fn consumers(
-    pool: &mut Pool,
-    database: &Database,
-    filter: Filter<'_>,
-    is_only: bool,
-) -> Result<Vec<String>> {
-    let mut client = pool.take(database).await?;
-    let names =
-        consumer_names(&mut client).await.context(format!("cannot read the inbox in {}", database.name))?;
-    pool.give_back(database, client);
-    let mut known = Vec::from_iter(names.active);
-    let unlisted = filter.consumer.map(str::to_owned).filter(|named| is_only && !known.contains(named));
-    known.extend(unlisted);
-    Ok(known)
 }

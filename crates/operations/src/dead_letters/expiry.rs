@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, fmt, ops::Range};
 
 use database::Decider;
 use events::topic;
-use inbox::Session;
+use inbox::{Parameters, Session};
 use messaging::{KafkaOptions, Offsets};
 use tokio_postgres::{Client, types::Type};
 
@@ -92,19 +92,14 @@ impl ExpiredLetters {
             starts.iter().map(|(_, partition, start)| (partition, start)).unzip();
         let (parked_partitions, parked_offsets): (Vec<i32>, Vec<i64>) =
             parked(client, subscription).await?.into_iter().unzip();
-        let rows = client
-            .query_typed(
-                COUNT_LOST,
-                &[
-                    (&topic, Type::TEXT),
-                    (&partitions, Type::INT4_ARRAY),
-                    (&log_starts, Type::INT8_ARRAY),
-                    (&parked_partitions, Type::INT4_ARRAY),
-                    (&parked_offsets, Type::INT8_ARRAY),
-                ],
-            )
-            .await
-            .context("failed to read decisions")?;
+        let values: &Parameters<'_> = &[
+            (&topic, Type::TEXT),
+            (&partitions, Type::INT4_ARRAY),
+            (&log_starts, Type::INT8_ARRAY),
+            (&parked_partitions, Type::INT4_ARRAY),
+            (&parked_offsets, Type::INT8_ARRAY),
+        ];
+        let rows = client.query_typed(COUNT_LOST, values).await.context("failed to read decisions")?;
 
         let mut found = Vec::new();
         for row in rows {
@@ -151,21 +146,16 @@ pub(super) async fn mark(
     let (unresolved_partitions, unresolved_offsets): (Vec<i32>, Vec<i64>) =
         unresolved.iter().copied().unzip();
 
-    client
-        .query_typed(
-            MARK,
-            &[
-                (&topic, Type::TEXT),
-                (&partitions, Type::INT4_ARRAY),
-                (&starts, Type::INT8_ARRAY),
-                (&ends, Type::INT8_ARRAY),
-                (&unresolved_partitions, Type::INT4_ARRAY),
-                (&unresolved_offsets, Type::INT8_ARRAY),
-                (&decider.who, Type::TEXT),
-                (&decider.why, Type::TEXT),
-            ],
-        )
-        .await
-        .context("failed to insert into dead_letter_decisions")?;
+    let values: &Parameters<'_> = &[
+        (&topic, Type::TEXT),
+        (&partitions, Type::INT4_ARRAY),
+        (&starts, Type::INT8_ARRAY),
+        (&ends, Type::INT8_ARRAY),
+        (&unresolved_partitions, Type::INT4_ARRAY),
+        (&unresolved_offsets, Type::INT8_ARRAY),
+        (&decider.who, Type::TEXT),
+        (&decider.why, Type::TEXT),
+    ];
+    client.query_typed(MARK, values).await.context("failed to insert into dead_letter_decisions")?;
     Ok(())
 }

@@ -37,6 +37,7 @@ pub async fn decide_held_keys(
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
     let client = open_inbox(database).await?;
+    let decision = if action == actions::Action::Discard { Action::Discard } else { Action::Redrive };
     let has_key =
         |entry: &Entry| keys.is_none_or(|keys| keys.iter().any(|key| entry.has_key(key.as_bytes())));
 
@@ -47,42 +48,29 @@ pub async fn decide_held_keys(
             Err(Error::Kafka(messaging::Error::NoTopic(_))) => continue,
             queue => queue?,
         };
-        outcomes.extend(decide_held(&mut queue, &has_key, action, decider, dry_run).await?);
-    }
-    Ok(outcomes)
-}
 
-async fn decide_held(
-    queue: &mut Queue,
-    has_key: KeyFilter<'_>,
-    action: actions::Action,
-    decider: Decider<'_>,
-    dry_run: bool,
-) -> Result<Vec<Outcome>> {
-    let decision = if action == actions::Action::Discard { Action::Discard } else { Action::Redrive };
-    let holds = queue.holds_without_rows().await?;
-    let failed =
-        queue.select(|entry| has_key(entry) && !entry.is_blocked && holds.contains(&entry.first_position()));
+        let holds = queue.holds_without_rows().await?;
+        let is_held = |entry: &Entry| !entry.is_blocked && holds.contains(&entry.first_position());
+        let failed = queue.select(|entry| has_key(entry) && is_held(entry));
+        for batch in Vec::from_iter(batches(&failed)) {
+            let letters = queue.load(batch).await?;
+            if !dry_run {
+                resolve_in_database(&mut queue, decision, &letters, decider).await?;
+            }
+            for letter in &letters {
+                let target = Target::new(Kind::DeadLetter, &queue.topic, position(&letter.received.place()));
+                outcomes.push(outcome(target, Ok(decide::effect(consumer, &letter::key(letter), action))));
+            }
+        }
 
-    let mut outcomes = Vec::new();
-    for batch in Vec::from_iter(batches(&failed)) {
-        let letters = queue.load(batch).await?;
+        let successors = select_successors(&mut queue, &has_key).await?;
         if !dry_run {
-            resolve_in_database(queue, decision, &letters, decider).await?;
+            import(&mut queue, &successors, decider).await?;
         }
-        for letter in &letters {
-            let target = Target::new(Kind::DeadLetter, &queue.topic, position(&letter.received.place()));
-            outcomes.push(outcome(target, Ok(decide::effect(&queue.consumer, &letter::key(letter), action))));
+        for entry in successors {
+            let target = Target::new(Kind::DeadLetter, &queue.topic, entry.position());
+            outcomes.push(outcome(target, Ok("The event follows the earlier events of its key.".to_owned())));
         }
-    }
-
-    let successors = select_successors(queue, has_key).await?;
-    if !dry_run {
-        import(queue, &successors, decider).await?;
-    }
-    for entry in successors {
-        let target = Target::new(Kind::DeadLetter, &queue.topic, entry.position());
-        outcomes.push(outcome(target, Ok("The event follows the earlier events of its key.".to_owned())));
     }
     Ok(outcomes)
 }

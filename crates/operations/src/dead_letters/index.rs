@@ -8,7 +8,7 @@ use std::{
 use database::Decider;
 use events::{EventId, Place, header};
 use inbox::{
-    Session,
+    Parameters, Session,
     holds::original_offset,
     reasons::{ID_IN_REASON, is_blocked_reason},
 };
@@ -196,19 +196,15 @@ pub(crate) struct Healed {
 impl Healed {
     /// Stores that this record of the dead letter topic `topic` is resolved.
     pub(crate) async fn record(&self, client: &Client, topic: &str, decider: Decider<'_>) -> Result<()> {
-        client
-            .query_typed(
-                RECORD_HEALED,
-                &[
-                    (&topic, Type::TEXT),
-                    (&self.partition, Type::INT4),
-                    (&self.offset, Type::INT8),
-                    (&self.origin, Type::TEXT),
-                    (&decider.who, Type::TEXT),
-                    (&decider.why, Type::TEXT),
-                ],
-            )
-            .await?;
+        let values: &Parameters<'_> = &[
+            (&topic, Type::TEXT),
+            (&self.partition, Type::INT4),
+            (&self.offset, Type::INT8),
+            (&self.origin, Type::TEXT),
+            (&decider.who, Type::TEXT),
+            (&decider.why, Type::TEXT),
+        ];
+        client.query_typed(RECORD_HEALED, values).await?;
         Ok(())
     }
 }
@@ -244,17 +240,13 @@ pub(crate) async fn read(
         let applied = healing.in_inbox(session).await?;
         let partitions: Vec<i32> = entries.iter().map(|entry| entry.partition).collect();
         let offsets: Vec<i64> = entries.iter().map(|entry| entry.offset).collect();
-        let decided = client
-            .query_typed_one(
-                DECIDED,
-                &[
-                    (&topic, Type::TEXT),
-                    (&partitions, Type::INT4_ARRAY),
-                    (&offsets, Type::INT8_ARRAY),
-                    (&origins, Type::TEXT_ARRAY),
-                ],
-            )
-            .await;
+        let values: &Parameters<'_> = &[
+            (&topic, Type::TEXT),
+            (&partitions, Type::INT4_ARRAY),
+            (&offsets, Type::INT8_ARRAY),
+            (&origins, Type::TEXT_ARRAY),
+        ];
+        let decided = client.query_typed_one(DECIDED, values).await;
         let decided: Vec<i64> = decided.context("failed to read decisions")?.try_get(0)?;
         let decided = BTreeSet::from_iter(decided);
         decided_count += decided.len();

@@ -116,7 +116,6 @@ impl Queue {
     }
 
     /// The value of `key` in `waiting`. A key that the database's encoding cannot represent is stored there escaped.
-    #[must_use]
     pub fn waiting_count(&self, key: &str) -> i64 {
         let escaped = || self.waiting.get(&escape_text(key)).filter(|_| !key.is_ascii());
         self.waiting.get(key).or_else(escaped).copied().unwrap_or_default()

@@ -2,14 +2,12 @@
 //!
 //! A dead letter of a 1.2.0 receiver has no waiting event. To **import** it is to store it as one.
 
-use std::{
-    collections::BTreeSet,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeSet, time::UNIX_EPOCH};
 
 use database::Decider;
+use events::Place;
 use inbox::{
-    Session,
+    Parameters, Session,
     decisions::Action,
     reasons::NO_ID_IN_REASON,
     waiting::{self, NewEvent, RawRecord},
@@ -51,100 +49,61 @@ const RECORD: &str = "
     select now(), $1, topic, partition, record_offset, origin, $2, $3
       from unnest($4, $5, $6, $7) as letter (topic, partition, record_offset, origin)";
 
-/// The record that a dead letter is a copy of.
-struct Original<'a> {
-    letter: &'a DeadLetter,
+/// Leaves out a dead letter whose header names another topic, because it must not change that topic's events.
+fn from_topic<'a>(letters: &'a [DeadLetter], topic: &str) -> Vec<&'a DeadLetter> {
+    letters.iter().filter(|letter| letter.origin.topic == topic).collect()
 }
 
-impl Original<'_> {
-    /// Leaves out a dead letter whose header names another topic, because it must not change that topic's events.
-    fn of<'a>(letters: &'a [DeadLetter], topic: &str) -> Vec<Original<'a>> {
-        letters
-            .iter()
-            .filter(|letter| letter.origin.topic == topic)
-            .map(|letter| Original { letter })
-            .collect()
+/// The record that `letter` is a copy of.
+fn original(letter: &DeadLetter) -> RawRecord<'_> {
+    let headers = letter.original_headers();
+    RawRecord {
+        key: letter.received.nullable_key(),
+        value: letter.received.nullable_value(),
+        header_names: headers.iter().map(Header::raw_name).collect(),
+        header_values: headers.iter().map(|header| header.value.as_deref()).collect(),
     }
+}
 
-    fn raw(&self) -> RawRecord<'_> {
-        let headers = self.letter.original_headers();
-        RawRecord {
-            key: self.letter.received.nullable_key(),
-            value: self.letter.received.nullable_value(),
-            header_names: headers.iter().map(Header::raw_name).collect(),
-            header_values: headers.iter().map(|header| header.value.as_deref()).collect(),
-        }
-    }
+fn stored_key(DeadLetter { received, .. }: &DeadLetter) -> Option<String> {
+    received.nullable_key().map(|key| waiting::key_text(key, received.aggregate()))
+}
 
-    fn key(&self) -> Option<String> {
-        let record = &self.letter.received;
-        record.nullable_key().map(|key| waiting::key_text(key, record.aggregate()))
-    }
+/// Returns the ids of the waiting events of the original record, in any generation.
+async fn find_rows(session: Session<'_>, letter: &DeadLetter) -> Result<Vec<i64>> {
+    let Place { topic, partition, offset } = &letter.first_place;
+    let digest = waiting::digest(&original(letter));
+    let values: &Parameters<'_> =
+        &[(topic, Type::TEXT), (partition, Type::INT4), (offset, Type::INT8), (&digest, Type::BYTEA)];
+    session.query(FIND, values).await?.iter().map(|row| Ok(row.try_get("id")?)).collect()
+}
 
-    /// Returns the ids of this record's waiting events, in any generation.
-    async fn rows(&self, session: Session<'_>) -> Result<Vec<i64>> {
-        let place = &self.letter.first_place;
-        let digest = waiting::digest(&self.raw());
-        let rows = session
-            .query(
-                FIND,
-                &[
-                    (&place.topic, Type::TEXT),
-                    (&place.partition, Type::INT4),
-                    (&place.offset, Type::INT8),
-                    (&digest, Type::BYTEA),
-                ],
-            )
-            .await?;
-        rows.iter().map(|row| Ok(row.try_get("id")?)).collect()
-    }
+async fn import(session: Session<'_>, letter: &DeadLetter) -> Result<i64> {
+    let DeadLetter { first_place, origin, reason, at, .. } = letter;
+    let written_at = timestamp::parse(at).unwrap_or(UNIX_EPOCH);
+    let values: &Parameters<'_> =
+        &[(&origin.topic, Type::TEXT), (&origin.partition, Type::INT4), (&written_at, Type::TIMESTAMPTZ)];
+    let generation = session.query(GENERATION, values).await?[0].try_get("generation")?;
 
-    async fn import(&self, session: Session<'_>) -> Result<i64> {
-        let DeadLetter { first_place, origin, reason, at, .. } = self.letter;
-        let written_at = timestamp::parse(at).unwrap_or(UNIX_EPOCH);
-        let rows = session
-            .query(
-                GENERATION,
-                &[
-                    (&origin.topic, Type::TEXT),
-                    (&origin.partition, Type::INT4),
-                    (&written_at, Type::TIMESTAMPTZ),
-                ],
-            )
-            .await?;
-        let generation: SystemTime = rows[0].try_get("generation")?;
+    let key = stored_key(letter);
+    let event = NewEvent {
+        first_place,
+        origin_offset: origin.offset,
+        generation,
+        key: key.as_deref(),
+        id: envelope(letter).filter(|_| !reason.ends_with(NO_ID_IN_REASON)).map(|event| event.event_id.0),
+        record: original(letter),
+    };
+    Ok(waiting::insert(session, &event).await?.row)
+}
 
-        let key = self.key();
-        let id = envelope(self.letter)
-            .filter(|_| !reason.ends_with(NO_ID_IN_REASON))
-            .map(|event| event.event_id.0);
-        let event = NewEvent {
-            first_place,
-            origin_offset: origin.offset,
-            generation,
-            key: key.as_deref(),
-            id,
-            record: self.raw(),
-        };
-        Ok(waiting::insert(session, &event).await?.row)
-    }
-
-    async fn release(&self, session: Session<'_>) -> Result<()> {
-        let place = &self.letter.first_place;
-        let key = self.key().map(String::into_bytes);
-        session
-            .query(
-                RELEASE,
-                &[
-                    (&place.topic, Type::TEXT),
-                    (&place.partition, Type::INT4),
-                    (&place.offset, Type::INT8),
-                    (&key, Type::BYTEA),
-                ],
-            )
-            .await?;
-        Ok(())
-    }
+async fn release(session: Session<'_>, letter: &DeadLetter) -> Result<()> {
+    let Place { topic, partition, offset } = &letter.first_place;
+    let key = stored_key(letter).map(String::into_bytes);
+    let values: &Parameters<'_> =
+        &[(topic, Type::TEXT), (partition, Type::INT4), (offset, Type::INT8), (&key, Type::BYTEA)];
+    session.query(RELEASE, values).await?;
+    Ok(())
 }
 
 /// Returns the positions in `topic` of the records that hold their keys, but are not waiting events.
@@ -155,10 +114,10 @@ pub(super) async fn holds_without_rows(session: Session<'_>, topic: &str) -> Res
 /// Schedules an immediate retry of each record's waiting event, or imports the record if it has none.
 pub(super) async fn wake_or_import(session: Session<'_>, topic: &str, letters: &[DeadLetter]) -> Result<()> {
     let mut rows = Vec::new();
-    for original in Original::of(letters, topic) {
-        let found = original.rows(session).await?;
+    for letter in from_topic(letters, topic) {
+        let found = find_rows(session, letter).await?;
         if found.is_empty() {
-            rows.push(original.import(session).await?);
+            rows.push(import(session, letter).await?);
         }
         rows.extend(found);
     }
@@ -171,10 +130,10 @@ pub(super) async fn wake_or_import(session: Session<'_>, topic: &str, letters: &
 /// Deletes the waiting event and the hold of each record.
 pub(super) async fn delete(session: Session<'_>, topic: &str, letters: &[DeadLetter]) -> Result<()> {
     let mut rows = Vec::new();
-    for original in Original::of(letters, topic) {
-        let found = original.rows(session).await?;
+    for letter in from_topic(letters, topic) {
+        let found = find_rows(session, letter).await?;
         if found.is_empty() {
-            original.release(session).await?;
+            release(session, letter).await?;
         }
         rows.extend(found);
     }
@@ -194,20 +153,15 @@ pub(super) async fn record(
     let offsets: Vec<i64> = letters.iter().map(|letter| letter.received.offset).collect();
     let origins: Vec<String> = letters.iter().map(|letter| letter.origin.to_string()).collect();
 
-    session
-        .client
-        .query_typed(
-            RECORD,
-            &[
-                (&action.as_str(), Type::TEXT),
-                (&decider.who, Type::TEXT),
-                (&decider.why, Type::TEXT),
-                (&topics, Type::TEXT_ARRAY),
-                (&partitions, Type::INT4_ARRAY),
-                (&offsets, Type::INT8_ARRAY),
-                (&origins, Type::TEXT_ARRAY),
-            ],
-        )
-        .await?;
+    let values: &Parameters<'_> = &[
+        (&action.as_str(), Type::TEXT),
+        (&decider.who, Type::TEXT),
+        (&decider.why, Type::TEXT),
+        (&topics, Type::TEXT_ARRAY),
+        (&partitions, Type::INT4_ARRAY),
+        (&offsets, Type::INT8_ARRAY),
+        (&origins, Type::TEXT_ARRAY),
+    ];
+    session.client.query_typed(RECORD, values).await?;
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use outbox::connector::{NO_STORED_ROWS, is_spill};
-use tokio_postgres::Transaction;
+use tokio_postgres::{Transaction, types::ToSql};
 use uuid::Uuid;
 
 use super::{Row, page::payload_kind, query::Filter};
@@ -63,23 +63,10 @@ async fn scan_outbox(
     }
 
     let sql = include_str!("rows.sql").replace("{candidates}", &candidates);
-    let found = tx
-        .query(
-            &sql,
-            &[
-                &high,
-                &DEPTH,
-                state,
-                topic,
-                event_type,
-                aggregate,
-                since,
-                until,
-                &(*limit as i64),
-                in_state_at_consumer,
-            ],
-        )
-        .await?;
+    let max_rows = *limit as i64;
+    let values: [&(dyn ToSql + Sync); _] =
+        [&high, &DEPTH, state, topic, event_type, aggregate, since, until, &max_rows, in_state_at_consumer];
+    let found = tx.query(&sql, &values).await?;
     let rows: VecDeque<Row> = found.iter().map(|row| read_row(outbox, row)).collect::<Result<_>>()?;
 
     let (last_read, has_more) = match rows.back() {

@@ -56,7 +56,7 @@ impl Server {
 
     /// Like [`Self::at`], but an https server's certificate must be signed by the authority in `ca_pem`. If `ca_pem` is
     /// `None`, the system's certificate authorities are trusted.
-    pub fn trusting(url: &str, ca_pem: Option<Vec<u8>>) -> Result<Self> {
+    pub(super) fn trusting(url: &str, ca_pem: Option<Vec<u8>>) -> Result<Self> {
         let mut endpoint = Endpoint::from_shared(url.to_owned())?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)

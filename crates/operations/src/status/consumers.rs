@@ -23,7 +23,7 @@ use crate::{
     Database, Databases, Pool, Result,
     advice::Advisor,
     consumers::consumer_statuses,
-    dead_letters::{Discovery, ExpiredLetters, Subscription, consumed_topics, discover, topics},
+    dead_letters::{Discovery, Subscription, consumed_topics, discover, topics},
     failures::FailureList,
     timed::{self, ReadError},
     watch::{start::PresumedStart, watches_in},
@@ -153,7 +153,13 @@ impl<'a> ConsumerReader<'a> {
                     }
                 }
             }
-            found.all.push(with_gaps(consumer.clone(), gaps));
+
+            // Only the sample gets these gaps, because the checks take any status as a sign of stored offsets.
+            let mut sample = consumer.clone();
+            for (database, letters) in gaps {
+                sample.statuses.entry(database).or_default().gaps.push(letters.to_string());
+            }
+            found.all.push(sample);
         }
         found
     }
@@ -312,15 +318,6 @@ impl<'a> ConsumerReader<'a> {
         self.pool.give_back(database, client);
         is_inbox_only.then(|| database.clone())
     }
-}
-
-/// Adds the expired dead letters of each database to the consumer's status there. Only the finished sample gets them,
-/// because the checks take any status as a sign that the consumer stores its offsets.
-fn with_gaps(mut consumer: Consumer, gaps: Vec<(String, ExpiredLetters)>) -> Consumer {
-    for (database, letters) in gaps {
-        consumer.statuses.entry(database).or_default().gaps.push(letters.to_string());
-    }
-    consumer
 }
 
 /// Whether Kafka has answered, but denies access to the group or to one of its topics.

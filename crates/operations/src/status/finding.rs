@@ -16,7 +16,6 @@ pub enum Level {
 
 impl Level {
     /// The word that pages and commands show.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Self::Problem => "problem",

@@ -203,6 +203,7 @@ impl Outbox {
         let Ok(backlog) = &self.backlog else {
             return if self.is_outdated { State::Drift } else { State::Unreachable };
         };
+        let stalled_for = backlog.stalled.map_or(Duration::ZERO, |(first, latest)| latest - first);
         let conditions = [
             (backlog.bridges.iter().any(|bridge| bridge.problem.is_some()), State::BrokenBridge),
             (backlog.stream.as_ref().is_some_and(|stream| stream.is_stopped), State::StoppedStream),
@@ -219,12 +220,7 @@ impl Outbox {
             (backlog.has_overdue_partition, State::OverduePartitions),
             (backlog.retained.notifications.is_some(), State::FullNotifyQueue),
             (!backlog.sees_replicas, State::PublisherUnknown),
-            (
-                backlog
-                    .stalled
-                    .is_some_and(|(first, latest)| (latest - first).as_millis() >= BEHIND_MS.into()),
-                State::Behind,
-            ),
+            (stalled_for.as_millis() >= BEHIND_MS.into(), State::Behind),
             (backlog.pending >= CATCHING_UP_ROWS, State::CatchingUp),
         ];
         conditions

@@ -10,7 +10,7 @@ use std::{
 use events::{Place, header};
 use futures::future::BoxFuture;
 use inbox::{
-    Session,
+    Parameters, Session,
     watches::{MissingEvent, Registration},
 };
 use messaging::{
@@ -93,9 +93,9 @@ pub struct Comparison {
     /// The number of records whose events are in the inbox.
     pub applied: u64,
     /// The event types of those records.
-    pub applied_types: BTreeSet<String>,
+    pub(crate) applied_types: BTreeSet<String>,
     /// The offset of the first of those records in each partition.
-    pub first_applied: BTreeMap<i32, i64>,
+    pub(crate) first_applied: BTreeMap<i32, i64>,
     /// The number of records that are stored as a receiver's waiting events.
     pub waiting: u64,
     /// The number of records that were not checked.
@@ -296,17 +296,12 @@ impl NumberedIds {
             return Ok(BTreeSet::new());
         }
 
-        let rows = session
-            .query(
-                sql,
-                &[
-                    (&self.numbers, Type::INT4_ARRAY),
-                    (&self.outbox_ids, Type::INT8_ARRAY),
-                    (&self.event_ids, Type::UUID_ARRAY),
-                ],
-            )
-            .await?;
-        let found: Vec<i32> = rows[0].try_get(0)?;
+        let values: &Parameters<'_> = &[
+            (&self.numbers, Type::INT4_ARRAY),
+            (&self.outbox_ids, Type::INT8_ARRAY),
+            (&self.event_ids, Type::UUID_ARRAY),
+        ];
+        let found: Vec<i32> = session.query(sql, values).await?[0].try_get(0)?;
         Ok(found.into_iter().collect())
     }
 }

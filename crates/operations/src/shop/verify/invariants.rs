@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use events::topic;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -11,6 +10,7 @@ use super::evidence::{
     Grouping::{self, ByAggregate, ByEvent},
     LedgerTotals, Record,
 };
+use crate::shop::{CONSUMERS, SERVICES};
 
 pub(super) const MAX_EXAMPLES: usize = 10_000;
 
@@ -19,29 +19,23 @@ pub(super) const MAX_EXAMPLES: usize = 10_000;
 pub struct Finding {
     /// The invariant's name, which never changes.
     pub invariant: &'static str,
-    /// The number of items that were checked. If it is zero and there is no violation, the verdict is
-    /// [`Verdict::Unknown`].
-    pub looked_at: usize,
+    /// The number of items that were checked.
+    pub(super) looked_at: usize,
     /// Descriptions of up to 10,000 of the violations.
     pub broken: Vec<String>,
-    /// The number of violations.
-    pub violations: usize,
+    pub(super) violations: usize,
 }
 
-/// Whether an invariant holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// No violation was found.
+pub(super) enum Verdict {
     Holds,
-    /// At least one violation was found.
     Broken,
     /// There was no data to check.
     Unknown,
 }
 
 impl Finding {
-    /// Whether the invariant holds, is broken, or had no data.
-    pub fn verdict(&self) -> Verdict {
+    pub(super) fn verdict(&self) -> Verdict {
         match (self.broken.len(), self.looked_at) {
             (0, 0) => Verdict::Unknown,
             (0, _) => Verdict::Holds,
@@ -89,12 +83,6 @@ struct Checked {
     violations: Vec<String>,
 }
 
-impl Checked {
-    fn new(count: usize, violations: Vec<String>) -> Self {
-        Self { count, violations }
-    }
-}
-
 type Check = (Grouping, fn(&Evidence) -> Checked);
 
 const INVARIANTS: [(&str, &[Check]); 10] = [
@@ -140,7 +128,7 @@ fn published_rows_are_in_kafka(evidence: &Evidence) -> Checked {
     let lost = evidence.rows.iter().filter(|row| row.published && !seen.contains(&row.event_id)).map(|row| {
         format!("{} outbox row {} is marked as published but is not in Kafka", row.source, row.id)
     });
-    Checked::new(evidence.rows.len(), lost.collect())
+    Checked { count: evidence.rows.len(), violations: lost.collect() }
 }
 
 fn orders_have_an_event(evidence: &Evidence) -> Checked {
@@ -155,7 +143,7 @@ fn orders_have_an_event(evidence: &Evidence) -> Checked {
         .iter()
         .filter(|order| !with_event.contains(order.id.as_str()))
         .map(|order| format!("{} has no order.created outbox row", order.id));
-    Checked::new(0, without_event.collect())
+    Checked { count: 0, violations: without_event.collect() }
 }
 
 fn no_phantom(evidence: &Evidence) -> Checked {
@@ -172,7 +160,7 @@ fn no_phantom(evidence: &Evidence) -> Checked {
             row != Some(&(record.topic.as_str(), record.key.as_str()))
         })
         .map(|record| format!("{} has no matching outbox row", record.place));
-    Checked::new(evidence.records.len(), phantom.collect())
+    Checked { count: evidence.records.len(), violations: phantom.collect() }
 }
 
 fn copies_agree(evidence: &Evidence) -> Checked {
@@ -188,7 +176,7 @@ fn copies_agree(evidence: &Evidence) -> Checked {
             broken.push(format!("{} and {} are differing copies of one event", one.place, record.place));
         }
     }
-    Checked::new(first.len(), broken)
+    Checked { count: first.len(), violations: broken }
 }
 
 fn order_per_aggregate(evidence: &Evidence) -> Checked {
@@ -204,21 +192,16 @@ fn order_per_aggregate(evidence: &Evidence) -> Checked {
             broken.push(format!("{}: outbox id {} after {before}", record.place, record.id));
         }
     }
-    Checked::new(last.len(), broken)
+    Checked { count: last.len(), violations: broken }
 }
 
 fn effect_once(evidence: &Evidence) -> Checked {
-    let reads: [(&str, &[&str]); 3] = [
-        ("order-service", &[topic::INVENTORY, topic::PAYMENTS]),
-        ("inventory-service", &[topic::ORDERS]),
-        ("payment-service", &[topic::ORDERS]),
-    ];
     let (mut looked_at, mut broken) = (0, Vec::new());
-    for (consumer, topics) in reads {
+    for consumer in SERVICES {
         let published: BTreeSet<Uuid> = evidence
             .records
             .iter()
-            .filter(|record| topics.contains(&record.topic.as_str()))
+            .filter(|record| CONSUMERS.contains(&(record.topic.as_str(), consumer)))
             .filter_map(|record| record.event_id)
             .collect();
         let empty = BTreeSet::new();
@@ -233,7 +216,7 @@ fn effect_once(evidence: &Evidence) -> Checked {
         );
     }
 
-    Checked::new(looked_at, broken)
+    Checked { count: looked_at, violations: broken }
 }
 
 /// Checks that no order has two events of the same type. Each event type is written by a single handler, once per
@@ -248,7 +231,7 @@ fn no_repeated_event(evidence: &Evidence) -> Checked {
         .into_iter()
         .filter(|(_, count)| *count > 1)
         .map(|((order, event), count)| format!("{order} has {count} {event} events"));
-    Checked::new(0, repeated.collect())
+    Checked { count: 0, violations: repeated.collect() }
 }
 
 fn stock_adds_up(evidence: &Evidence) -> Checked {
@@ -262,7 +245,7 @@ fn stock_adds_up(evidence: &Evidence) -> Checked {
             )
         })
     });
-    Checked::new(evidence.stock.len(), broken.collect())
+    Checked { count: evidence.stock.len(), violations: broken.collect() }
 }
 
 fn money_adds_up(evidence: &Evidence) -> Checked {
@@ -285,7 +268,7 @@ fn money_adds_up(evidence: &Evidence) -> Checked {
     let known: BTreeSet<&str> = evidence.orders.iter().map(|order| order.id.as_str()).collect();
     let unknown = evidence.ledger.keys().filter(|id| !known.contains(id.as_str()));
     broken.extend(unknown.map(|id| format!("the payment ledger has entries for unknown order {id}")));
-    Checked::new(evidence.orders.len(), broken)
+    Checked { count: evidence.orders.len(), violations: broken }
 }
 
 fn no_double_capture(evidence: &Evidence) -> Checked {
@@ -294,7 +277,7 @@ fn no_double_capture(evidence: &Evidence) -> Checked {
     let broken = broken.map(|(id, totals)| {
         format!("{id}: {} authorizations, {} captures", totals.authorizations, totals.captures)
     });
-    Checked::new(evidence.ledger.len(), broken.collect())
+    Checked { count: evidence.ledger.len(), violations: broken.collect() }
 }
 
 fn none_stuck(evidence: &Evidence) -> Checked {
@@ -307,7 +290,7 @@ fn none_stuck(evidence: &Evidence) -> Checked {
         (!allowed)
             .then(|| format!("{}: {}, stock {reservation:?}, payment {payment:?}", order.id, order.status))
     });
-    Checked::new(evidence.orders.len(), broken.collect())
+    Checked { count: evidence.orders.len(), violations: broken.collect() }
 }
 
 fn drained(evidence: &Evidence) -> Checked {
@@ -317,7 +300,7 @@ fn drained(evidence: &Evidence) -> Checked {
         .filter(|row| !row.published)
         .map(|row| format!("{} outbox row {} is not published", row.source, row.id));
     let broken = pending.chain(evidence.open_calls.iter().cloned()).collect();
-    Checked::new(evidence.rows.len(), broken)
+    Checked { count: evidence.rows.len(), violations: broken }
 }
 
 #[cfg(test)]

@@ -13,6 +13,6 @@ mod wait;
 
 pub use acknowledged::{Acknowledged, check_acknowledged};
 pub use audit::{Totals, audit};
-pub use invariants::{Finding, Verdict};
+pub use invariants::Finding;
 pub use summary::{exit_code, summary};
 pub use wait::{WaitLimits, audit_until_settled};

@@ -1,6 +1,6 @@
 //! Reads the database rows and Kafka records that the invariants need, and sends each one to a channel as a [`Fact`].
 
-use std::{pin::pin, time::Duration};
+use std::pin::pin;
 
 use events::{header, topic};
 use futures::{TryStreamExt, future::try_join_all};
@@ -12,12 +12,11 @@ use super::evidence::{Fact, Order, Record, Row, Stock};
 use crate::{
     Result,
     error::Context,
+    ranges::TIMEOUT,
     shop::{self, SERVICES, Servers},
     spool::{self, hash},
     topics,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 const OUTBOX: &str = "
     select source, id, aggregate_id, topic, event_id, coalesce(event_type, payload->>'type', 'unknown') as event_type,

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use comfy_table::{ColumnConstraint, ContentArrangement};
 use telemetry::output::{table, verdict};
 
-use super::{Finding, Verdict};
+use super::invariants::{Finding, Verdict};
 
 /// Returns 0 if all invariants hold, 1 if any is broken, and 2 if none is broken but some could not be checked.
 pub fn exit_code(findings: &[Finding]) -> ExitCode {

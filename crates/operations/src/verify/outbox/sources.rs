@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     pin::pin,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use events::header;
@@ -24,10 +24,11 @@ use super::{retention::Partition, stale::KeyUse};
 use crate::{
     Result,
     error::Context,
+    ranges::{self, TIMEOUT},
     spool::{hash, send},
+    timestamp::unix_ms,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// A topic is read from the `created_at` of its oldest outbox row, minus this margin. The margin is needed because a
 /// record's timestamp comes from the publisher's clock, which may be behind the database's clock.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
@@ -206,11 +207,8 @@ async fn read_records(
             if checks_keys {
                 let key = hash((topic, record.key.as_slice()));
                 let source = hash(record.header(header::OUTBOX_SOURCE));
-                send(
-                    facts,
-                    Fact::KeyUse(KeyUse { key, source, outbox_id: record.outbox_id(), is_row: false }),
-                )
-                .await?;
+                let key_use = KeyUse { key, source, outbox_id: record.outbox_id(), is_row: false };
+                send(facts, Fact::KeyUse(key_use)).await?;
             }
             if let Some(fact) = fact_of(&record) {
                 send(facts, fact).await?;
@@ -243,25 +241,23 @@ impl ReadRange {
     /// Finds the range for rows that were created at or after `first_created`. Returns `None` if the topic does not
     /// exist.
     async fn of(kafka: &KafkaOptions, topic: &str, first_created: SystemTime) -> Result<Option<Self>> {
-        let retained = match admin::offsets(kafka, topic, TIMEOUT).await {
+        let retained = match ranges::retained(kafka, topic).await {
             Err(messaging::Error::NoTopic(_)) => return Ok(None),
             retained => retained?,
         };
-        let to: Offsets = (0..).zip(&retained).map(|(number, range)| (topic, number, range.end)).collect();
         let settings = topic_settings(kafka, topic, TIMEOUT).await;
         let settings =
             settings.context("cannot read the cleanup.policy, which needs the DescribeConfigs ACL")?;
         let from = if settings.is_compacted {
             // Read a compacted topic from its start. A lookup by time would skip any gap before the first remaining
             // record, and such gaps are the evidence that compaction has removed records.
-            (0..).zip(&retained).map(|(number, range)| (topic, number, range.start)).collect()
+            retained.start
         } else {
-            let since =
-                first_created.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(CLOCK_SKEW);
+            let since = first_created.checked_sub(CLOCK_SKEW).map_or(0, unix_ms);
             let (client, topics) = (Group::new(kafka, "brew-reader")?, [topic.to_owned()]);
-            to.zip(&client.at_time(&topics, since.as_millis() as i64).await?, i64::min)
+            retained.end.zip(&client.at_time(&topics, since).await?, i64::min)
         };
-        Ok(Some(Self { from, to, settings }))
+        Ok(Some(Self { from, to: retained.end, settings }))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests that consistent shop data passes every invariant, and that each simulated bug breaks the expected invariant.
 
+use events::topic;
+
 use super::super::evidence::{Order, Row, Stock};
 use super::*;
 
