@@ -12,10 +12,11 @@ use outbox_publisher::{
     settings::{ConnectorArgs, Inputs, Settings},
 };
 use telemetry::output::{line, note};
+use tracing_subscriber::filter::LevelFilter;
 
 use crate::{
     offer::offer,
-    selection::{self, Access, Choice, Selector, Subject, announce_change, is_maintenance_database},
+    selection::{self, Selector, announce_change, is_maintenance_database, publisher_url, refuse_fallback},
 };
 
 #[derive(clap::Args)]
@@ -45,8 +46,12 @@ pub(crate) async fn migrate(MigrateArgs { publisher, options }: MigrateArgs) -> 
     }
 
     let settings = Settings::load(&inputs)?;
-    // The report has every failure, so the log is only for those who ask for it.
     let telemetry = std::env::var_os("RUST_LOG").map(|_| telemetry::init("outbox-publisher")).transpose()?;
+    if telemetry.is_none() {
+        // Show warnings as plain text. One of them names the transaction whose lock the migration waits for.
+        let log = tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(LevelFilter::WARN);
+        log.with_ansi(false).without_time().with_target(false).init();
+    }
     runtime::fault::arm_from_env()?;
     // A signal ends the process at once with the status 143, and Postgres rolls back the open migration.
     runtime::shutdown_within(false, Duration::ZERO).context("failed to install signal handlers")?;
@@ -100,7 +105,7 @@ async fn refuse_shop_server(selector: &Selector) -> anyhow::Result<()> {
     if operations::connect(&url).await.is_err() {
         return Ok(());
     }
-    let Ok(Databases::Shop(all)) = selector.named_databases(Access::Read).await else { return Ok(()) };
+    let Ok(Databases::Shop(all)) = selector.sources().await else { return Ok(()) };
 
     let options = selector.target.advisor().shared();
     for Database { name, .. } in all {
@@ -140,38 +145,30 @@ impl PublisherSelector {
             "both --url and the publisher's sources select a database; remove one of them"
         );
 
-        let mut selected = Selected {
-            inputs: Inputs { file, debezium: self.connector.debezium.clone(), ..Inputs::default() },
-            selection: self.shared_selection(),
-            has_sources,
+        let inputs = Inputs { file, debezium: self.connector.debezium.clone(), ..Inputs::default() };
+        let mut selected = Selected { inputs, selection: self.shared_selection(), has_sources };
+        let named = match source {
+            Some(name) => Some(self.databases.sources().await?.select(Some(name), "--source")?),
+            None => None,
         };
-        if let Some(name) = source {
-            let database = self.databases.named(name, Access::Read).await?;
-            if !has_sources {
-                selected.pin(&database, format!("--source {}", shell_word(name)));
-                selected.inputs.kafka_brokers = target.kafka_of(&database).ok().map(|kafka| kafka.brokers);
-                return Ok(selected);
-            }
-        }
 
-        // `doctor` is as strict as `migrate`, because it advises that command.
-        match self.databases.choose(&settings, Subject::Publisher, Access::Change, false)? {
-            _ if has_sources => {}
-            Some(Choice::Url(chosen) | Choice::DatabaseUrl(chosen)) => match Database::at(&chosen) {
-                Ok(database) if url.is_some() => {
-                    selected.pin(&database, format!("--url {}", url_word(&database)))
-                }
-                // `doctor` reports an invalid URL as a finding.
-                _ => selected.inputs.database_url = Some(chosen),
-            },
-            // A connector's file names its own database.
-            Some(Choice::Dev(chosen)) if selected.inputs.debezium.is_none() => {
-                selected.inputs.database_url = Some(chosen);
+        if has_sources {
+            if target.config.is_none()
+                && let Some(url) = publisher_url()?
+            {
+                settings.require_known(&url, "DATABASE_URL and the publisher's sources")?;
             }
-            _ => {}
+        } else if let Some(database) = named {
+            selected.pin(&database, format!("--source {}", shell_word(&database.name)));
+            selected.inputs.kafka_brokers = target.kafka_of(&database).ok().map(|kafka| kafka.brokers);
+        } else {
+            // `doctor` reports an invalid URL as a finding.
+            if let Some(database) = url.as_deref().and_then(|url| Database::at(url).ok()) {
+                selected.pin(&database, format!("--url {}", url_word(&database)));
+            }
+            selected.inputs.database_url = if url.is_some() { url.clone() } else { publisher_url()? };
+            selected.fall_back_to_dev()?;
         }
-
-        selected.add_dev_brokers();
         Ok(selected)
     }
 
@@ -195,15 +192,20 @@ impl Selected {
         self.selection.variables.push(format!("DATABASE_URL={}", url_word(database)));
     }
 
-    /// The broker of `brewctl dev` serves only its own database.
-    fn add_dev_brokers(&mut self) {
-        let Inputs { file, debezium, database_url, kafka_brokers, .. } = &mut self.inputs;
-        let may_have_brokers =
-            file.is_some() || debezium.is_some() || std::env::var_os("KAFKA_BROKERS").is_some();
-        let dev = Running::find();
+    /// Uses the servers of `brewctl dev`, unless a file is given. Its broker serves only its own database.
+    fn fall_back_to_dev(&mut self) -> anyhow::Result<()> {
+        let Inputs { file: None, debezium: None, database_url, kafka_brokers, .. } = &mut self.inputs else {
+            return Ok(());
+        };
+        let Running { url: Some(dev_url), brokers, .. } = Running::find() else { return Ok(()) };
 
-        if !may_have_brokers && database_url.is_some() && *database_url == dev.url {
-            *kafka_brokers = dev.brokers;
+        if database_url.is_none() {
+            refuse_fallback(&dev_url)?;
+            *database_url = Some(dev_url.clone());
         }
+        if *database_url == Some(dev_url) && std::env::var_os("KAFKA_BROKERS").is_none() {
+            *kafka_brokers = brokers;
+        }
+        Ok(())
     }
 }

@@ -31,25 +31,40 @@ def test_conflicting_selectors_change_nothing(app: Application, logs: Path, tmp_
     app.run(f"brewctl inbox resume --config {file}")
     assert not other.sql(PAUSED)
     app.environment["BREW_INBOX_URL"] = app.url
-    assert "BREW_INBOX_URL and --config" in app.run(f"brewctl inbox pause --config {file}", status=1)
-    app.run(f"brewctl inbox pause --config {file} --url {app.url}")
+    pause = f"brewctl inbox pause --config {file}"
+    if setting == "database.url":
+        assert "BREW_INBOX_URL and --config" in app.run(pause, status=1)
+        pause += f" --url {app.url}"
+    app.run(pause)
     assert app.sql(PAUSED) and not other.sql(PAUSED)
 
 
-def test_disagreeing_variables_allow_a_read_and_refuse_a_change(app: Application, logs: Path) -> None:
+def test_own_variable_precedes_database_url(app: Application, logs: Path) -> None:
     other = app.enter_context(Application(logs))
     for one in (app, other):
         one.sql(f"insert into inbox_consumers (consumer, topics) values ('{one.name}', '{{ratings}}')")
     app.environment |= {"BREW_OUTBOX_URL": other.url, "BREW_INBOX_URL": other.url}
 
-    for change in ["dlq redrive --all", "inbox pause", "outbox pause"]:
-        assert "and DATABASE_URL select different databases" in app.run(f"brewctl {change}", status=1)
-    for one in (app, other):
-        assert not one.sql(PAUSED) and not one.sql("select paused_at from outbox_control")
-
-    for read in ["outbox status --json", "inbox status --json"]:
-        output = app.run(f"brewctl {read}")
+    for group in ["outbox", "inbox"]:
+        output = app.run(f"brewctl {group} status --json")
         assert other.name in output and app.name not in output
+        app.run(f"brewctl {group} pause")
+    assert other.sql(PAUSED) and other.sql("select paused_at from outbox_control")
+    assert not app.sql(PAUSED) and not app.sql("select paused_at from outbox_control")
+
+    assert "DATABASE_URL and BREW_OUTBOX_URL" in app.run("brewctl migrate", status=1)
+
+
+def test_dlq_finds_the_consumer_apart_from_the_outbox(app: Application, logs: Path, tmp_path: Path) -> None:
+    app.sql(f"insert into inbox_consumers (consumer, topics) values ('{app.name}', '{{{app.name}}}')")
+    app.run(f"brewctl topics --topic {app.name} --consumer {app.name}:{app.name}")
+    outbox = app.enter_context(Application(logs))
+    file = tmp_path / "publisher.toml"
+    file.write_text(f'sources.other.url = "{outbox.url}"')
+    app.environment |= {"DATABASE_URL": outbox.url, "BREW__SOURCES__OTHER__URL": outbox.url, "BREW_INBOX_URL": app.url}
+
+    for option in ["", f"--config {file}"]:
+        assert "no unresolved dead letters match" in app.run(f"brewctl dlq redrive --all {option}")
 
 
 def test_groups_share_their_verbs(app: Application) -> None:

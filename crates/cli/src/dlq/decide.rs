@@ -11,11 +11,7 @@ use operations::dead_letters::{
 use telemetry::output::{line, note, printable};
 
 use super::selector::QueueSelector;
-use crate::{
-    attribution::Attribution,
-    force::Force,
-    selection::{Access, announce_change},
-};
+use crate::{attribution::Attribution, force::Force, selection::announce_change};
 
 #[derive(Args)]
 pub(crate) struct Decision {
@@ -53,8 +49,7 @@ impl Decision {
     async fn open(&self) -> anyhow::Result<Vec<Selected>> {
         let select =
             |mut queue: Queue| Selected { entries: queue.select(|entry| self.selects(entry)), queue };
-        let mut selected: Vec<_> =
-            self.selector.open(Access::Change).await?.into_iter().map(select).collect();
+        let mut selected: Vec<_> = self.selector.open().await?.into_iter().map(select).collect();
         selected.retain(|one| !one.entries.is_empty());
         for at in &self.at {
             if !selected.iter().flat_map(|one| &one.entries).any(|entry| entry.position() == *at) {

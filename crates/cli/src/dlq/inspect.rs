@@ -17,10 +17,7 @@ use telemetry::output::{field, line, note, printable, table};
 use tokio::time::timeout;
 
 use super::selector::QueueSelector;
-use crate::{
-    offer::offer,
-    selection::{Access, Target},
-};
+use crate::{offer::offer, selection::Target};
 
 const COLUMNS: [&str; 9] = [
     "dead letter topic",
@@ -67,7 +64,7 @@ pub(crate) struct Show {
 }
 
 pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result<ExitCode> {
-    let mut queues = selector.open(Access::Read).await?;
+    let mut queues = selector.open().await?;
     let mut listed = 0;
     // The JSON array is printed as it is read. An element waits here until it is known whether a comma follows.
     let mut unprinted = "[".to_owned();

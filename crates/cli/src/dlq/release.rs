@@ -6,10 +6,7 @@ use operations::dead_letters::{expired_holds, import_successors, release};
 use telemetry::output::{line, note};
 
 use super::selector::QueueSelector;
-use crate::{
-    attribution::Attribution,
-    selection::{Access, announce_change},
-};
+use crate::{attribution::Attribution, selection::announce_change};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -29,8 +26,7 @@ pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> a
     attribution.require_reason(dry_run)?;
     let mut released = 0;
     let mut needs_redrive = false;
-    for queue in selector.open(Access::Change).await?.iter_mut().filter(|queue| queue.waiting_count(&key) > 0)
-    {
+    for queue in selector.open().await?.iter_mut().filter(|queue| queue.waiting_count(&key) > 0) {
         announce_change(&queue.database.url);
         let expired = expired_holds(queue, &key).await?;
         for position in &expired {

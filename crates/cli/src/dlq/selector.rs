@@ -5,7 +5,7 @@ use clap::Args;
 use operations::dead_letters::{self, Discovery, Filter, Queue};
 use telemetry::output::{note, printable};
 
-use crate::selection::{Access, Selector, Subject, with_added_services};
+use crate::selection::{Selector, Subject, with_added_services};
 
 /// Selects dead letter topics.
 #[derive(Args)]
@@ -22,8 +22,8 @@ pub(crate) struct QueueSelector {
 
 impl QueueSelector {
     /// Reads the selected dead letter topics. Skips the records that an operator has redriven or discarded.
-    pub(super) async fn open(&self, access: Access) -> anyhow::Result<Vec<Queue>> {
-        let databases = with_added_services(self.databases.databases(Subject::Consumer, access).await?)?;
+    pub(super) async fn open(&self) -> anyhow::Result<Vec<Queue>> {
+        let databases = with_added_services(self.databases.databases(Subject::DeadLetters).await?)?;
         let kafka = self.databases.target.kafka_for(&databases)?;
         let topics = dead_letters::topics(&kafka).await?;
         let filter = Filter { consumer: self.of.as_deref(), topic: self.topic.as_deref() };

@@ -11,7 +11,7 @@ use operations::{
     watch::watches_in,
 };
 
-use crate::selection::{Access, Selector, announce_change};
+use crate::selection::{Selector, announce_change};
 
 type Statuses = BTreeMap<String, ConsumerStatus>;
 
@@ -31,13 +31,11 @@ pub(super) struct Consumer {
 
 impl ConsumerSelector {
     pub(super) async fn database(&self) -> anyhow::Result<Database> {
-        self.databases.inbox(self.of.as_deref(), Access::Read).await
+        self.databases.inbox(self.of.as_deref()).await
     }
 
     pub(super) async fn database_to_change(&self) -> anyhow::Result<Database> {
-        let database = self.databases.inbox(self.of.as_deref(), Access::Change).await?;
-        announce_change(&database.url);
-        Ok(database)
+        self.database().await.inspect(|database| announce_change(&database.url))
     }
 
     pub(super) fn kafka(&self, database: &Database) -> anyhow::Result<KafkaOptions> {

@@ -27,7 +27,7 @@ use telemetry::output::{line, printable};
 
 use crate::{
     offer::offer,
-    selection::{Access, Selector, announce_change},
+    selection::{Selector, announce_change},
 };
 
 const DEFAULT_AGE: Duration = Duration::from_hours(14 * 24);
@@ -90,8 +90,7 @@ impl Args {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let access = if args.rewind { Access::Change } else { Access::Read };
-    let database = args.databases.inbox(Some(&args.of), access).await?;
+    let database = args.databases.inbox(Some(&args.of)).await?;
     let kafka = args.databases.target.kafka_of(&database)?;
     let client = open_migrated(&database).await?;
     let session = Session::new(&client, &args.of);

@@ -13,7 +13,7 @@ use telemetry::output::{line, note, printable};
 
 use crate::{
     attribution::Attribution,
-    selection::{Access, Selector, announce_change},
+    selection::{Selector, announce_change},
 };
 
 const DEFAULT_DELAY: &str = "1m";
@@ -58,7 +58,7 @@ pub(super) async fn run(mut args: Args) -> anyhow::Result<ExitCode> {
         args.ignore_topic.iter().all(|topic| !args.topic.contains(topic)),
         "--topic and --ignore-topic name the same topic"
     );
-    let database = args.databases.inbox(Some(&args.of), Access::Change).await?;
+    let database = args.databases.inbox(Some(&args.of)).await?;
     announce_change(&database.url);
     let kafka = args.databases.target.kafka_of(&database)?;
 

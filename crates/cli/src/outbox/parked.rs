@@ -16,7 +16,7 @@ use telemetry::output::{line, note, printable, table};
 use tokio_postgres::Client;
 
 use super::selector::OutboxSelector;
-use crate::{attribution::Attribution, force::Force, offer::offer, selection::Access};
+use crate::{attribution::Attribution, force::Force, offer::offer};
 
 /// The maximum number of rows that `brewctl outbox parked` lists. `--all` also reads the ids in pages of this size.
 const LIMIT: i64 = 1000;
@@ -73,7 +73,7 @@ pub(super) async fn list(selector: &OutboxSelector, json: bool) -> anyhow::Resul
     }
     line(table);
 
-    let options = selector.databases.advisor().await.for_outbox(&selector.one(Access::Read).await?);
+    let options = selector.databases.advisor().await.for_outbox(&selector.one().await?);
     offer("check the topics and their settings", &format!("brewctl doctor{options}"));
     offer_other_topic(selector, &found);
     if found.iter().any(|row| row.parked) {

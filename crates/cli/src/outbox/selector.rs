@@ -16,8 +16,7 @@ use tokio_postgres::Client;
 
 use super::names;
 use crate::selection::{
-    Access, INBOX_URL, Selector, Subject, Target, announce_change, require_among, with_added_services,
-    with_inboxes,
+    INBOX_URL, Selector, Subject, Target, announce_change, require_among, with_added_services, with_inboxes,
 };
 
 /// Selects an outbox.
@@ -79,7 +78,7 @@ impl OutboxSelector {
     }
 
     fn advised_url(&self) -> Option<String> {
-        self.databases.advised_url(Subject::Outbox).filter(|_| self.of.is_none())
+        self.databases.outbox_url().filter(|_| self.of.is_none())
     }
 
     /// Returns `brewctl outbox SUBCOMMAND` for this outbox.
@@ -88,15 +87,12 @@ impl OutboxSelector {
     }
 
     /// Returns the outboxes among which `--of` selects.
-    async fn known(&self, access: Access) -> anyhow::Result<Databases> {
-        if self.of.is_some() && self.databases.source.is_none() {
-            return self.databases.named_databases(access).await;
-        }
-        self.databases.databases(Subject::Outbox, access).await
+    async fn known(&self) -> anyhow::Result<Databases> {
+        self.databases.databases(if self.of.is_some() { Subject::Names } else { Subject::Outbox }).await
     }
 
-    pub(super) async fn one(&self, access: Access) -> anyhow::Result<Database> {
-        let known = self.known(access).await?;
+    pub(super) async fn one(&self) -> anyhow::Result<Database> {
+        let known = self.known().await?;
         let Some(name) = &self.of else {
             let option = if self.advised_url().is_some() { "?schema= in --url" } else { "--of" };
             return Ok(known.select(None, option)?);
@@ -121,13 +117,13 @@ impl OutboxSelector {
     /// Returns the outbox that `--of` names, or else all selected outboxes.
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         match self.of {
-            Some(_) => Ok(Databases::Own(vec![self.one(Access::Read).await?])),
-            None => self.known(Access::Read).await,
+            Some(_) => Ok(Databases::Own(vec![self.one().await?])),
+            None => self.known().await,
         }
     }
 
     pub(super) async fn kafka(&self) -> anyhow::Result<KafkaOptions> {
-        self.databases.target.kafka_for(&self.known(Access::Read).await?)
+        self.databases.target.kafka_for(&self.known().await?)
     }
 
     /// Returns why the selected rows must not be sent again.
@@ -143,11 +139,11 @@ impl OutboxSelector {
     }
 
     pub(super) async fn open(&self) -> anyhow::Result<Client> {
-        Ok(self.one(Access::Read).await?.open_outbox().await?)
+        Ok(self.one().await?.open_outbox().await?)
     }
 
     pub(super) async fn one_to_change(&self) -> anyhow::Result<Database> {
-        self.one(Access::Change).await.inspect(|database| announce_change(&database.url))
+        self.one().await.inspect(|database| announce_change(&database.url))
     }
 
     pub(super) async fn open_to_change(&self) -> anyhow::Result<Client> {

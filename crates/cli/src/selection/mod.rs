@@ -7,7 +7,7 @@ mod shop;
 mod target;
 mod urls;
 
-pub(crate) use rule::{Access, Choice, INBOX_URL, Subject, refuse_fallback};
+pub(crate) use rule::{INBOX_URL, Subject, publisher_url, refuse_fallback};
 pub(crate) use selector::{Selector, announce_change, with_inboxes};
 pub(crate) use settings::Settings;
 pub(crate) use shop::{is_maintenance_database, with_added_services};

@@ -1,181 +1,106 @@
-//! The rule by which every command selects its databases. docs/operations/commands.md states it for users.
+//! The rule by which a command selects its databases. docs/operations/commands.md states it for users.
 //!
-//! The first of these that names a database is used:
+//! The first of these that names a database wins:
 //!
 //! 1. `--url`.
-//! 2. The file of `--config`.
-//! 3. `BREW_OUTBOX_URL` for an outbox or `BREW_INBOX_URL` for a consumer, and then `DATABASE_URL`.
-//! 4. The local shop, the `BREW__SOURCES__` variables, and a `brewctl dev` that runs in this folder.
-//!
-//! A command that changes data refuses if two variables disagree, unless its command line names the database.
+//! 2. `BREW_INBOX_URL`, which only commands for consumers read.
+//! 3. `--config`.
+//! 4. `BREW_OUTBOX_URL`, which only commands for outboxes read.
+//! 5. `DATABASE_URL`.
+//! 6. The local shop, the `BREW__SOURCES__` variables, and a `brewctl dev` that runs in this folder.
 
-use anyhow::{bail, ensure};
-use local_dev::{
-    dev::Running,
-    profile::{Addresses, Profile},
-};
+use anyhow::{Context, ensure};
+use database::urls::url_from_environment;
 
 use super::{
     settings::Settings,
-    urls::{is_same_schema, is_same_server, require_among},
+    urls::{is_same_server, require_among},
 };
 
 pub(super) const OUTBOX_URL: &str = "BREW_OUTBOX_URL";
 pub(crate) const INBOX_URL: &str = "BREW_INBOX_URL";
-const DATABASE_URL: &str = "DATABASE_URL";
 
-/// What a command works on.
+/// What a command looks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Subject {
     Outbox,
-    Consumer,
-    /// The outboxes of `migrate` and `doctor`. The local shop is no candidate, because its services migrate it.
-    Publisher,
+    Inbox,
+    DeadLetters,
+    /// The databases among which `--source` and an outbox's `--of` select. Only steps 3, 5 and 6 apply, so that a name
+    /// selects the same database in every command.
+    Names,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    Read,
-    Change,
-}
-
-/// The options and variables that can select a command's databases.
-pub(super) struct Candidates<'a> {
-    pub(super) subject: Subject,
-    /// The value of `--url`.
-    pub(super) url: Option<&'a str>,
-    /// Whether `--source` or an outbox's `--of` will pick one of the chosen databases by its name.
-    pub(super) is_named: bool,
-    /// Whether `--config` has supplied `settings`.
-    pub(super) has_config: bool,
-    pub(super) settings: &'a Settings,
-    /// The value of `BREW_INBOX_URL` for a consumer, and otherwise of `BREW_OUTBOX_URL`.
-    pub(super) own_url: Option<String>,
+/// The options and variables of steps 1 to 5.
+#[derive(Default)]
+pub(super) struct Candidates {
+    pub(super) url: Option<String>,
+    pub(super) inbox_url: Option<String>,
+    pub(super) config: Option<Settings>,
+    pub(super) outbox_url: Option<String>,
     pub(super) database_url: Option<String>,
-    pub(super) profile: &'a Profile,
 }
 
 /// Where a command's databases are.
-#[derive(Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(Debug))]
-pub(crate) enum Choice {
-    /// At the URL of `--url`, `BREW_OUTBOX_URL` or `BREW_INBOX_URL`.
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub(super) enum Choice {
+    /// At the URL of `--url`, `BREW_INBOX_URL` or `BREW_OUTBOX_URL`.
     Url(String),
-    /// At `DATABASE_URL`, which can also stand for the shop's server.
+    Config,
+    /// At `DATABASE_URL`, which can also name only the shop's server.
     DatabaseUrl(String),
-    /// In the settings.
-    Settings,
-    LocalShop,
-    /// At the URL of `brewctl dev`.
-    Dev(String),
+    /// Step 6.
+    Fallback,
 }
 
-/// A variable that is set.
-struct Variable<'a> {
-    name: &'static str,
-    url: &'a str,
+impl Candidates {
+    pub(super) fn choose(self, subject: Subject) -> anyhow::Result<Choice> {
+        let Self { url, inbox_url, config, outbox_url, database_url } = self;
+        let is_consumer = matches!(subject, Subject::Inbox | Subject::DeadLetters);
+        let outbox_url = outbox_url.filter(|_| subject == Subject::Outbox);
+
+        if let Some(url) = url.filter(|_| subject != Subject::Names) {
+            // A consumer can have its own database, and take only its Kafka settings from the file.
+            if let Some(config) = config.filter(|_| !is_consumer) {
+                config.require_known(&url, "--url and --config")?;
+            }
+            return Ok(Choice::Url(url));
+        }
+
+        if let Some(url) = inbox_url.filter(|_| is_consumer) {
+            if let Some(config) = config.filter(|config| subject == Subject::Inbox && config.is_receiver()) {
+                config.require_known(&url, "BREW_INBOX_URL and --config")?;
+            }
+            return Ok(Choice::Url(url));
+        }
+
+        let Some(config) = config else {
+            let choice = outbox_url.map(Choice::Url).or(database_url.map(Choice::DatabaseUrl));
+            return Ok(choice.unwrap_or(Choice::Fallback));
+        };
+
+        // `DATABASE_URL` completes a file. It is the source of a publisher that has no others, it selects the source
+        // that has the inbox, and its login can do more than a receiver's.
+        if let Some(url) = database_url.filter(|_| subject == Subject::Inbox || !config.has_sources()) {
+            config.require_known(&url, "DATABASE_URL and --config")?;
+            return Ok(Choice::DatabaseUrl(url));
+        }
+        if config.has_sources() || config.is_receiver() {
+            return Ok(Choice::Config);
+        }
+        outbox_url.map(Choice::Url).context("--config names no source, and DATABASE_URL is not set")
+    }
 }
 
-impl Variable<'_> {
-    fn choice(&self) -> Choice {
-        let url = self.url.to_owned();
-        if self.name == DATABASE_URL { Choice::DatabaseUrl(url) } else { Choice::Url(url) }
+/// Steps 4 and 5 for `migrate` and `doctor`. The variables must agree, because outbox-publisher reads only
+/// `DATABASE_URL`, whose login owns the tables.
+pub(crate) fn publisher_url() -> anyhow::Result<Option<String>> {
+    let url = url_from_environment();
+    let outbox_url = std::env::var(OUTBOX_URL).ok();
+    if let (Some(url), Some(outbox_url)) = (&url, &outbox_url) {
+        require_among(url, &[outbox_url], "DATABASE_URL and BREW_OUTBOX_URL")?;
     }
-}
-
-impl Candidates<'_> {
-    /// Returns `None` if nothing names a database.
-    pub(super) fn choose(&self, access: Access) -> anyhow::Result<Option<Choice>> {
-        let is_configured = self.has_config && !self.settings.urls().is_empty();
-        if let Some(url) = self.url.filter(|_| !self.is_named) {
-            // A consumer can have a database of its own, and take only its Kafka settings from the file.
-            if is_configured && self.subject != Subject::Consumer {
-                require_among(url, &self.settings.urls(), "--url and --config")?;
-            }
-            return Ok(Some(Choice::Url(url.to_owned())));
-        }
-
-        let variables = self.variables();
-        if is_configured {
-            return self.choose_in_file(&variables, access).map(Some);
-        }
-        if let Some(first) = variables.first() {
-            if access == Access::Change && !self.is_named {
-                self.require_agreement(&variables)?;
-            }
-            return Ok(Some(first.choice()));
-        }
-
-        if self.has_config { Ok(None) } else { self.fall_back() }
-    }
-
-    fn variables(&self) -> Vec<Variable<'_>> {
-        let own_name = if self.subject == Subject::Consumer { INBOX_URL } else { OUTBOX_URL };
-        // A name selects the same database in the commands for outboxes and in those for consumers.
-        let own_url = self.own_url.as_deref().filter(|_| !self.is_named);
-
-        let mut all = Vec::from_iter(own_url.map(|url| Variable { name: own_name, url }));
-        all.extend(self.database_url.as_deref().map(|url| Variable { name: DATABASE_URL, url }));
-        // Both must name one database. The login of `DATABASE_URL` owns the tables, as in `outbox-publisher migrate`.
-        if self.subject == Subject::Publisher {
-            all.reverse();
-        }
-        all
-    }
-
-    /// A publisher's file decides where the outboxes are, but its databases need not have the consumer. A receiver's
-    /// file has a login that can do less than an operator's. In these cases, the variables count too.
-    fn choose_in_file(&self, variables: &[Variable], access: Access) -> anyhow::Result<Choice> {
-        let is_decisive =
-            !self.settings.is_receiver() && (self.is_named || self.subject != Subject::Consumer);
-        if is_decisive {
-            return Ok(Choice::Settings);
-        }
-
-        match variables.iter().find(|variable| !self.settings.has_only(variable.url)) {
-            None => Ok(variables.first().map_or(Choice::Settings, Variable::choice)),
-            Some(_) if access == Access::Read => Ok(Choice::Settings),
-            Some(Variable { name, .. }) => {
-                bail!(
-                    "{name} and --config select different databases or schemas; pass --url or --source, or unset it"
-                )
-            }
-        }
-    }
-
-    fn require_agreement(&self, variables: &[Variable]) -> anyhow::Result<()> {
-        if let [one, other] = variables {
-            ensure!(
-                is_same_schema(one.url, other.url),
-                "{} and {} select different databases or schemas; pass --url, or unset one",
-                one.name,
-                other.name
-            );
-        }
-
-        if let Some(Variable { name, url }) = variables.first()
-            && self.settings.has_sources()
-        {
-            require_among(url, &self.settings.urls(), &format!("{name} and the publisher's sources"))?;
-        }
-        Ok(())
-    }
-
-    fn fall_back(&self) -> anyhow::Result<Option<Choice>> {
-        if self.subject != Subject::Publisher
-            && let Some(shop) = Addresses::find(self.profile)?
-        {
-            refuse_fallback(&shop.into_servers()?.postgres)?;
-            return Ok(Some(Choice::LocalShop));
-        }
-        if self.settings.has_sources() {
-            return Ok(Some(Choice::Settings));
-        }
-
-        let Some(url) = Running::find().url else { return Ok(None) };
-        refuse_fallback(&url)?;
-        Ok(Some(Choice::Dev(url)))
-    }
+    Ok(url.or(outbox_url))
 }
 
 /// Fails if a variable that the command has not read selects another server than the local one at `fallback_url`.
@@ -197,120 +122,112 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::{
-        Access::{Change, Read},
-        Subject::{Consumer, Outbox, Publisher},
+        Subject::{DeadLetters, Inbox, Names, Outbox},
         *,
     };
 
     const A: &str = "postgres://app@127.0.0.1:1/a";
     const A_AS_OPERATOR: &str = "postgres://operator@127.0.0.1:1/a";
     const B: &str = "postgres://app@127.0.0.1:1/b";
+    const C: &str = "postgres://app@127.0.0.1:1/c";
 
-    #[derive(Default)]
-    struct Case {
-        url: Option<&'static str>,
-        is_named: bool,
-        has_config: bool,
-        settings: Option<Value>,
-        own_url: Option<&'static str>,
-        database_url: Option<&'static str>,
+    fn file(settings: Value) -> Candidates {
+        Candidates { config: Some(serde_json::from_value(settings).unwrap()), ..Candidates::default() }
     }
 
-    impl Case {
-        fn with_file(settings: Value) -> Self {
-            Self { has_config: true, settings: Some(settings), ..Self::default() }
-        }
+    fn publisher_file() -> Candidates {
+        file(json!({"sources": {"a": {"url": A}, "c": {"url": C}}}))
+    }
 
-        fn choose(&self, subject: Subject, access: Access) -> Result<Choice, String> {
-            let candidates = Candidates {
-                subject,
-                url: self.url,
-                is_named: self.is_named,
-                has_config: self.has_config,
-                settings: &serde_json::from_value(self.settings.clone().unwrap_or(json!({}))).unwrap(),
-                own_url: self.own_url.map(str::to_owned),
-                database_url: self.database_url.map(str::to_owned),
-                profile: &Profile::named("unused"),
+    fn receiver_file() -> Candidates {
+        file(json!({"database": {"url": A}}))
+    }
+
+    fn variables() -> Candidates {
+        Candidates {
+            inbox_url: Some(B.into()),
+            outbox_url: Some(C.into()),
+            database_url: Some(A.into()),
+            ..Candidates::default()
+        }
+    }
+
+    fn assert_refused(candidates: Candidates, subject: Subject, conflict: &str) {
+        let error = candidates.choose(subject).unwrap_err().to_string();
+        assert!(error.starts_with(conflict), "{error}");
+    }
+
+    #[test]
+    fn each_command_prefers_its_own_variable_to_database_url() {
+        assert_eq!(variables().choose(Inbox).unwrap(), Choice::Url(B.into()));
+        assert_eq!(variables().choose(DeadLetters).unwrap(), Choice::Url(B.into()));
+        assert_eq!(variables().choose(Outbox).unwrap(), Choice::Url(C.into()));
+        assert_eq!(variables().choose(Names).unwrap(), Choice::DatabaseUrl(A.into()));
+    }
+
+    #[test]
+    fn no_command_reads_the_other_sides_variable() {
+        let consumer = Candidates { inbox_url: Some(B.into()), ..Candidates::default() };
+        assert_eq!(consumer.choose(Outbox).unwrap(), Choice::Fallback);
+
+        let outbox = Candidates { outbox_url: Some(B.into()), ..Candidates::default() };
+        assert_eq!(outbox.choose(Inbox).unwrap(), Choice::Fallback);
+    }
+
+    #[test]
+    fn url_option_wins_unless_an_outboxs_file_contradicts_it() {
+        for subject in [Outbox, Inbox, DeadLetters] {
+            let all = Candidates {
+                url: Some(A_AS_OPERATOR.into()),
+                config: publisher_file().config,
+                ..variables()
             };
-            candidates.choose(access).map(Option::unwrap).map_err(|error| error.to_string())
+            assert_eq!(all.choose(subject).unwrap(), Choice::Url(A_AS_OPERATOR.into()));
         }
 
-        fn assert_refused(&self, subject: Subject, conflict: &str) {
-            let error = self.choose(subject, Change).unwrap_err();
-            assert!(error.starts_with(conflict), "{error}");
-        }
-    }
-
-    fn source(url: &str) -> Value {
-        json!({"sources": {"app": {"url": url}}})
+        let elsewhere = || Candidates { url: Some(B.into()), ..publisher_file() };
+        assert_eq!(elsewhere().choose(Inbox).unwrap(), Choice::Url(B.into()));
+        assert_eq!(elsewhere().choose(Names).unwrap(), Choice::Config);
+        assert_refused(elsewhere(), Outbox, "--url and --config");
     }
 
     #[test]
-    fn disagreeing_variables_allow_a_read_and_refuse_a_change() {
-        let case = Case { own_url: Some(A), database_url: Some(B), ..Case::default() };
-        for subject in [Outbox, Consumer] {
-            assert_eq!(case.choose(subject, Read), Ok(Choice::Url(A.into())));
-        }
-        case.assert_refused(Outbox, "BREW_OUTBOX_URL and DATABASE_URL");
-        case.assert_refused(Consumer, "BREW_INBOX_URL and DATABASE_URL");
-        case.assert_refused(Publisher, "DATABASE_URL and BREW_OUTBOX_URL");
-
-        let case = Case { settings: Some(source(A)), database_url: Some(B), ..Case::default() };
-        assert_eq!(case.choose(Outbox, Read), Ok(Choice::DatabaseUrl(B.into())));
-        case.assert_refused(Outbox, "DATABASE_URL and the publisher's sources");
+    fn publishers_file_follows_the_inbox_url_and_precedes_the_outbox_url() {
+        let all = || Candidates { config: publisher_file().config, ..variables() };
+        assert_eq!(all().choose(Inbox).unwrap(), Choice::Url(B.into()));
+        assert_eq!(all().choose(DeadLetters).unwrap(), Choice::Url(B.into()));
+        assert_eq!(all().choose(Outbox).unwrap(), Choice::Config);
     }
 
     #[test]
-    fn schema_pattern_disagrees_with_one_schema() {
-        let tenants = "postgres://app@127.0.0.1:1/a?schema=tenant_*";
-        let case = Case { own_url: Some(tenants), database_url: Some(A), ..Case::default() };
-        case.assert_refused(Outbox, "BREW_OUTBOX_URL and DATABASE_URL");
-
-        let case = Case { own_url: Some(A), ..Case::with_file(source(tenants)) };
-        case.assert_refused(Consumer, "BREW_INBOX_URL and --config");
+    fn only_inbox_compares_database_url_with_a_publishers_file() {
+        let with_url = |url: &str| Candidates { database_url: Some(url.into()), ..publisher_file() };
+        assert_eq!(with_url(B).choose(Outbox).unwrap(), Choice::Config);
+        assert_eq!(with_url(B).choose(DeadLetters).unwrap(), Choice::Config);
+        assert_refused(with_url(B), Inbox, "DATABASE_URL and --config");
+        assert_eq!(with_url(C).choose(Inbox).unwrap(), Choice::DatabaseUrl(C.into()));
     }
 
     #[test]
-    fn command_line_settles_a_disagreement() {
-        let variables = || Case { own_url: Some(A), database_url: Some(B), ..Case::default() };
-        for subject in [Outbox, Consumer] {
-            let with_url = Case { url: Some(B), ..variables() };
-            assert_eq!(with_url.choose(subject, Change), Ok(Choice::Url(B.into())));
-
-            let with_name = Case { is_named: true, ..variables() };
-            assert_eq!(with_name.choose(subject, Change), Ok(Choice::DatabaseUrl(B.into())));
-        }
-    }
-
-    #[test]
-    fn publishers_file_decides_for_an_outbox_but_not_for_a_consumer() {
-        let case = Case { database_url: Some(B), ..Case::with_file(source(A)) };
-        assert_eq!(case.choose(Outbox, Change), Ok(Choice::Settings));
-        assert_eq!(case.choose(Consumer, Read), Ok(Choice::Settings));
-        case.assert_refused(Consumer, "DATABASE_URL and --config");
-
-        let case = Case { url: Some(B), ..case };
-        case.assert_refused(Outbox, "--url and --config");
-        assert_eq!(case.choose(Consumer, Change), Ok(Choice::Url(B.into())));
-    }
-
-    #[test]
-    fn consumers_variable_never_widens_to_all_sources_of_a_file() {
-        let file = json!({"sources": {"a": {"url": A}, "b": {"url": B}}});
-        let case = Case { own_url: Some(A), ..Case::with_file(file) };
-        case.assert_refused(Consumer, "BREW_INBOX_URL and --config");
-    }
-
-    #[test]
-    fn agreeing_variable_supplies_the_login() {
-        let receiver = Case::with_file(json!({"database": {"url": A}}));
-        let case = Case { database_url: Some(A_AS_OPERATOR), ..receiver };
-        for subject in [Outbox, Consumer] {
-            assert_eq!(case.choose(subject, Change), Ok(Choice::DatabaseUrl(A_AS_OPERATOR.into())));
+    fn variable_must_agree_with_a_receivers_file_and_supplies_the_login() {
+        let with_url = |url: &str| Candidates { database_url: Some(url.into()), ..receiver_file() };
+        for subject in [Outbox, Inbox, DeadLetters] {
+            assert_eq!(receiver_file().choose(subject).unwrap(), Choice::Config);
+            assert_eq!(
+                with_url(A_AS_OPERATOR).choose(subject).unwrap(),
+                Choice::DatabaseUrl(A_AS_OPERATOR.into())
+            );
+            assert_refused(with_url(B), subject, "DATABASE_URL and --config");
         }
 
-        let case = Case { own_url: Some(A_AS_OPERATOR), database_url: Some(A), ..Case::default() };
-        assert_eq!(case.choose(Outbox, Change), Ok(Choice::Url(A_AS_OPERATOR.into())));
-        assert_eq!(case.choose(Publisher, Change), Ok(Choice::DatabaseUrl(A.into())));
+        let elsewhere = Candidates { inbox_url: Some(B.into()), ..receiver_file() };
+        assert_refused(elsewhere, Inbox, "BREW_INBOX_URL and --config");
+    }
+
+    #[test]
+    fn file_without_sources_names_database_url_and_never_falls_back() {
+        let all = Candidates { config: file(json!({})).config, ..variables() };
+        assert_eq!(all.choose(Outbox).unwrap(), Choice::DatabaseUrl(A.into()));
+        assert_refused(file(json!({})), Outbox, "--config names no source");
     }
 }

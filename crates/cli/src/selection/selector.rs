@@ -1,17 +1,16 @@
 //! The options with which every operator command selects its databases.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use database::{ConnectionString, urls::url_from_environment};
-use local_dev::profile::shop_servers;
+use local_dev::{dev::Running, profile::Addresses};
 use operations::{Database, Databases, advice::Advisor};
 use telemetry::output::{note, printable};
 
 use super::{
-    rule::{Access, Candidates, Choice, INBOX_URL, OUTBOX_URL, Subject},
-    settings::Settings,
+    rule::{Candidates, Choice, INBOX_URL, OUTBOX_URL, Subject, refuse_fallback},
     shop::{databases_at, is_maintenance_database, shop_databases, with_added_services},
     target::Target,
-    urls::may_overlap,
+    urls::is_same_schema,
 };
 
 #[derive(clap::Args)]
@@ -20,8 +19,7 @@ pub(crate) struct Selector {
     pub(crate) target: Target,
     /// URL of the database. The default is DATABASE_URL, or a `brewctl dev` that runs in this folder.
     ///
-    /// BREW_OUTBOX_URL comes first for an outbox, and BREW_INBOX_URL for a consumer. A command that changes data
-    /// refuses if these variables disagree.
+    /// Commands for an outbox also read BREW_OUTBOX_URL, and commands for a consumer also read BREW_INBOX_URL.
     #[arg(long)]
     pub(crate) url: Option<String>,
     /// Use only the database of this source in the publisher's settings.
@@ -30,94 +28,74 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    /// Applies the rule. With `is_named`, the result is where `--source` and an outbox's `--of` look for their name.
-    pub(crate) fn choose(
-        &self,
-        settings: &Settings,
-        subject: Subject,
-        access: Access,
-        is_named: bool,
-    ) -> anyhow::Result<Option<Choice>> {
-        let candidates = Candidates {
-            subject,
-            url: self.url.as_deref(),
-            is_named,
-            has_config: self.target.config.is_some(),
-            settings,
-            own_url: std::env::var(if subject == Subject::Consumer { INBOX_URL } else { OUTBOX_URL }).ok(),
+    fn candidates(&self) -> anyhow::Result<Candidates> {
+        Ok(Candidates {
+            url: self.url.clone(),
+            inbox_url: std::env::var(INBOX_URL).ok(),
+            config: self.target.config.is_some().then(|| self.target.settings()).transpose()?,
+            outbox_url: std::env::var(OUTBOX_URL).ok(),
             database_url: url_from_environment(),
-            profile: &self.target.profile,
-        };
-        candidates.choose(access)
+        })
     }
 
-    /// Returns the selected databases.
-    pub(crate) async fn databases(&self, subject: Subject, access: Access) -> anyhow::Result<Databases> {
-        if let Some(source) = &self.source {
-            return Ok(Databases::Own(vec![self.named(source, access).await?]));
-        }
-
-        let settings = self.target.settings()?;
-        self.find(self.choose(&settings, subject, access, false)?, &settings).await
+    pub(crate) async fn databases(&self, subject: Subject) -> anyhow::Result<Databases> {
+        let Some(source) = &self.source else { return self.find(subject).await };
+        Ok(Databases::Own(vec![self.sources().await?.select(Some(source), "--source")?]))
     }
 
-    /// Returns the databases that a name can select.
-    pub(crate) async fn named_databases(&self, access: Access) -> anyhow::Result<Databases> {
-        let settings = self.target.settings()?;
-        self.find(self.choose(&settings, Subject::Outbox, access, true)?, &settings).await
-    }
-
-    /// Returns the database that `--source` names.
-    pub(crate) async fn named(&self, source: &str, access: Access) -> anyhow::Result<Database> {
-        Ok(with_added_services(self.named_databases(access).await?)?.select(Some(source), "--source")?)
+    /// Returns the databases that `--source` can select.
+    pub(crate) async fn sources(&self) -> anyhow::Result<Databases> {
+        with_added_services(self.find(Subject::Names).await?)
     }
 
     /// Returns the database that holds the inbox of `consumer`.
-    pub(crate) async fn inbox(&self, consumer: Option<&str>, access: Access) -> anyhow::Result<Database> {
-        if let Some(source) = &self.source {
-            return self.named(source, access).await;
-        }
-
-        let settings = self.target.settings()?;
-        let databases = match self.choose(&settings, Subject::Consumer, access, false)? {
-            // One inbox is wanted, so a database of the shop does not bring the shop's others.
-            Some(Choice::DatabaseUrl(url)) if !is_maintenance_database(&url) => {
-                expand_patterns([Database::at(&url).context("DATABASE_URL")?]).await?
-            }
-            choice => self.find(choice, &settings).await?,
-        };
-
+    pub(crate) async fn inbox(&self, consumer: Option<&str>) -> anyhow::Result<Database> {
+        let databases = self.databases(Subject::Inbox).await?;
         // Each of the shop's databases has the name of its consumer.
         Ok(databases.select(consumer.filter(|_| databases.is_shop()), "--source")?)
     }
 
-    async fn find(&self, choice: Option<Choice>, settings: &Settings) -> anyhow::Result<Databases> {
-        let Target { profile, config } = &self.target;
-        match choice {
-            Some(Choice::DatabaseUrl(url))
-                if config.is_none() && ConnectionString::schema_pattern(&url).is_none() =>
-            {
-                databases_at(&url, profile).await
+    async fn find(&self, subject: Subject) -> anyhow::Result<Databases> {
+        match self.candidates()?.choose(subject)? {
+            Choice::Url(url) => expand_patterns([Database::at(&url).context("--url")?]).await,
+            Choice::Config => expand_patterns(self.target.settings()?.databases()?).await,
+            Choice::DatabaseUrl(url) => {
+                // `inbox` needs one database, so a database of the shop does not add the shop's others.
+                let may_be_shop = self.target.config.is_none()
+                    && ConnectionString::schema_pattern(&url).is_none()
+                    && (subject != Subject::Inbox || is_maintenance_database(&url));
+                if may_be_shop {
+                    return databases_at(&url, &self.target.profile).await;
+                }
+                expand_patterns([Database::at(&url).context("DATABASE_URL")?]).await
             }
-            Some(Choice::DatabaseUrl(url) | Choice::Dev(url)) => expand_patterns([Database::at(&url)?]).await,
-            Some(Choice::Url(url)) => expand_patterns([Database::at(&url).context("--url")?]).await,
-            Some(Choice::Settings) => expand_patterns(settings.databases()?).await,
-            Some(Choice::LocalShop) => Ok(Databases::Shop(shop_databases(&shop_servers(profile)?, 0)?)),
-            None if config.is_some() => bail!("--config names no source, and DATABASE_URL is not set"),
-            None => bail!(
-                "no database is known; set DATABASE_URL, start `brewctl dev`, or run `make up` for the shop"
-            ),
+            Choice::Fallback => self.fall_back().await,
         }
     }
 
-    /// Returns the URL that an advised change needs in `--url`, in order to select this command's database.
-    pub(crate) fn advised_url(&self, subject: Subject) -> Option<String> {
-        let settings = self.target.settings().ok()?;
-        let choose = |access| self.choose(&settings, subject, access, self.source.is_some());
+    async fn fall_back(&self) -> anyhow::Result<Databases> {
+        if let Some(shop) = Addresses::find(&self.target.profile)? {
+            let servers = shop.into_servers()?;
+            refuse_fallback(&servers.postgres)?;
+            return Ok(Databases::Shop(shop_databases(&servers, 0)?));
+        }
 
-        match choose(Access::Read).ok()?? {
-            Choice::Url(url) => Some(url),
-            Choice::DatabaseUrl(url) if choose(Access::Change).is_err() => Some(url),
+        let settings = self.target.settings()?;
+        if settings.has_sources() {
+            return expand_patterns(settings.databases()?).await;
+        }
+
+        let unknown =
+            "no database is known; set DATABASE_URL, start `brewctl dev`, or run `make up` for the shop";
+        let dev_url = Running::find().url.context(unknown)?;
+        refuse_fallback(&dev_url)?;
+        expand_patterns([Database::at(&dev_url)?]).await
+    }
+
+    /// Returns the value of `--url` or `BREW_OUTBOX_URL`, if that selects the outbox.
+    pub(crate) fn outbox_url(&self) -> Option<String> {
+        match self.candidates().ok()?.choose(Subject::Outbox) {
+            Ok(Choice::Url(url)) if self.source.is_none() => Some(url),
             _ => None,
         }
     }
@@ -127,7 +105,7 @@ impl Selector {
         let mut advisor = self.target.advisor();
         // After a failure, the advice has the URL instead.
         if (self.url.is_none() || self.target.config.is_some())
-            && let Ok(sources) = self.named_databases(Access::Read).await.and_then(with_added_services)
+            && let Ok(sources) = self.sources().await
         {
             advisor.has_default = sources.all().len() == 1 && self.is_unambiguous();
             advisor.sources = sources.all().to_vec();
@@ -137,12 +115,10 @@ impl Selector {
 
     /// Whether no variable makes a command without `--url` and `--source` refuse, or prefer another database.
     fn is_unambiguous(&self) -> bool {
-        let has_rival = [OUTBOX_URL, INBOX_URL].iter().any(|name| std::env::var_os(name).is_some());
-        let plain = Self { target: self.target.clone(), url: None, source: None };
-        let is_accepted =
-            |settings| plain.choose(&settings, Subject::Consumer, Access::Change, false).is_ok();
-
-        !has_rival && self.target.settings().is_ok_and(is_accepted)
+        self.candidates().is_ok_and(|all| {
+            let has_rival = all.inbox_url.is_some() || all.outbox_url.is_some();
+            !has_rival && Candidates { url: None, ..all }.choose(Subject::Inbox).is_ok()
+        })
     }
 }
 
@@ -163,7 +139,7 @@ pub(crate) fn with_inboxes(mut databases: Databases, urls: &[String]) -> anyhow:
     let (Databases::Shop(all) | Databases::Own(all)) = &mut databases;
     for url in urls {
         // In a user's application, a second URL for the same database may have the login that can read the inbox.
-        if all.iter().all(|known| known.url != *url && !(is_shop && may_overlap(url, &known.url))) {
+        if all.iter().all(|known| known.url != *url && !(is_shop && is_same_schema(url, &known.url))) {
             let mut database = Database::at(url).context("--inbox-url")?;
             // Actions select a database by its name, and two servers can have databases with one name.
             if all.iter().any(|known| known.name == database.name) {

@@ -9,7 +9,7 @@ use operations::Database;
 use secrecy::SecretString;
 use serde::Deserialize;
 
-use super::urls::is_same_schema;
+use super::urls::require_among;
 
 /// The keys that the commands need. All others are ignored, because the file can be either program's.
 #[derive(Default, Deserialize)]
@@ -90,13 +90,9 @@ impl Settings {
         Ok(all)
     }
 
-    pub(super) fn urls(&self) -> Vec<&str> {
-        self.sources.values().chain([&self.database]).flat_map(Source::urls).collect()
-    }
-
-    /// Whether the settings name no other database and schema than those of `url`.
-    pub(super) fn has_only(&self, url: &str) -> bool {
-        let mut named = self.sources.values().chain([&self.database]).filter(|source| !source.url.is_empty());
-        named.all(|source| source.urls().any(|own| is_same_schema(url, own)))
+    /// Fails if the settings name databases, and `url` is not among them. `conflict` names the two selectors.
+    pub(crate) fn require_known(&self, url: &str, conflict: &str) -> anyhow::Result<()> {
+        let urls = Vec::from_iter(self.sources.values().chain([&self.database]).flat_map(Source::urls));
+        if urls.is_empty() { Ok(()) } else { require_among(url, &urls, conflict) }
     }
 }

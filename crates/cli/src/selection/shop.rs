@@ -72,7 +72,7 @@ async fn refuse_foreign_database(servers: &Servers, name: &str) -> anyhow::Resul
     Ok(())
 }
 
-/// Returns the shop's databases. The service at position `default` in [`SERVICES`] comes first.
+/// Returns the shop's databases. The first is that of `SERVICES[default]`.
 pub(super) fn shop_databases(servers: &Servers, default: usize) -> anyhow::Result<Vec<Database>> {
     let database = |(name, database): (&str, _)| {
         anyhow::Ok(Database { name: name.to_owned(), url: servers.database_url(database)? })

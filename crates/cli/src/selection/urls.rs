@@ -3,22 +3,18 @@
 use anyhow::ensure;
 use database::{ConnectionString, urls::is_same_database};
 
-/// Fails unless `url` has the database and the schema of one of `others`. A schema pattern stands for any schema.
-/// `conflict` names the two selectors.
+/// Fails unless `url` has the database and the schema of one of `others`. `conflict` names the two selectors.
 pub(crate) fn require_among(url: &str, others: &[&str], conflict: &str) -> anyhow::Result<()> {
-    let agrees = others.iter().any(|other| may_overlap(url, other));
+    let agrees = others.iter().any(|other| is_same_schema(url, other));
     ensure!(agrees, "{conflict} select different databases or schemas");
     Ok(())
 }
 
-pub(super) fn may_overlap(one: &str, other: &str) -> bool {
-    let is_pattern = |url: &str| ConnectionString::schema_pattern(url).is_some();
-    is_same_schema(one, other) || is_same_database(one, other) && (is_pattern(one) || is_pattern(other))
-}
-
+/// A schema pattern matches any schema.
 pub(super) fn is_same_schema(one: &str, other: &str) -> bool {
     let schema = |url: &str| parameter(url, "schema").unwrap_or_else(|| "public".to_owned());
-    is_same_database(one, other) && schema(one) == schema(other)
+    let is_pattern = |url: &str| ConnectionString::schema_pattern(url).is_some();
+    is_same_database(one, other) && (schema(one) == schema(other) || is_pattern(one) || is_pattern(other))
 }
 
 pub(super) fn is_same_server(one: &str, other: &str) -> bool {
