@@ -46,9 +46,7 @@ pub use {
 /// The types of a [`Relay`]'s settings, and of its errors.
 #[cfg(feature = "relay")]
 pub mod relay {
-    pub use ::relay::{
-        Delivery, Error, Mode, Options, RecordFormat, Setup, Source, UpkeepOptions, WantedMode,
-    };
+    pub use ::relay::{Delivery, Error, Options, RecordFormat, Source, UpkeepOptions, WantedMode};
     pub use outbox::Wake;
 }
 

@@ -1,29 +1,38 @@
 //! Runs the relay inside the application's own process.
 
-use relay::{Mode, RecordFormat, Setup, Source, UpkeepOptions};
+use outbox::Wake;
+use relay::{Mode, Options, RecordFormat, Setup, Source, UpkeepOptions};
 
 use crate::{CancellationToken, Error, KafkaOptions};
 
 /// Publishes an outbox to Kafka. Any number of relays and `outbox-publisher` replicas can publish the same outbox.
 #[non_exhaustive]
 pub struct Relay {
-    /// The settings for the outbox, the brokers and the batch sizes. Call `setup.wake.wake()` after a commit to have
-    /// the new events published without waiting for the next poll.
-    pub setup: Setup,
-    /// The settings for partition maintenance. They replace `setup.upkeep`.
+    /// The outbox to publish.
+    pub source: Source,
+    /// Batch sizes and timeouts.
+    pub options: Options,
+    /// The settings for partition maintenance.
     pub upkeep: UpkeepOptions,
-    /// The Kafka record headers to write. `RecordFormat::CloudEvents` adds the CloudEvents headers to Brew's own. It
-    /// replaces `setup.options.format`.
+    /// `RecordFormat::CloudEvents` adds the CloudEvents headers, as the key `cloudevents` of `options` does.
     pub format: RecordFormat,
+    /// Keep a clone, and call its `wake` after a commit, so that the new events do not wait for the next poll.
+    pub wake: Wake,
+    kafka: KafkaOptions,
 }
 
 impl Relay {
     /// Creates a relay for the outbox at `url`, with the same default settings as `outbox-publisher`.
     #[must_use]
     pub fn new(url: &str, kafka: &KafkaOptions) -> Self {
-        let source = Source { listen: true, workers: 2, ..Source::new("default", url) };
-        let setup = Setup::new(source, kafka.clone());
-        Self { setup, upkeep: UpkeepOptions::default(), format: RecordFormat::Brew }
+        Self {
+            source: Source { listen: true, workers: 2, ..Source::new("default", url) },
+            options: Options::default(),
+            upkeep: UpkeepOptions::default(),
+            format: RecordFormat::Brew,
+            wake: Wake::default(),
+            kafka: kafka.clone(),
+        }
     }
 
     /// Publishes events and runs partition maintenance until `shutdown` is cancelled. Outages are logged with `tracing`
@@ -49,10 +58,15 @@ impl Relay {
     }
 
     fn into_setup(self) -> Result<Setup, Error> {
-        let Self { mut setup, upkeep, format } = self;
-        setup.source.url.parse::<database::ConnectionString>()?;
-        setup.upkeep = upkeep;
-        setup.options.format = format;
+        self.source.url.parse::<database::ConnectionString>()?;
+
+        let mut setup = Setup::new(self.source, self.kafka);
+        setup.options = self.options;
+        setup.upkeep = self.upkeep;
+        setup.wake = self.wake;
+        if self.format != RecordFormat::Brew {
+            setup.options.format = self.format;
+        }
         Ok(setup)
     }
 }
