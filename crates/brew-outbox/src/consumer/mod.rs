@@ -152,7 +152,9 @@ impl Consumer {
     pub async fn run(mut self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
         let prepare = async {
             self.prepare_topics().await?;
-            self.await_inbox(ConsumeMode::Forever).await
+            self.await_inbox(ConsumeMode::Forever).await?;
+            self.drop_denied_holds().await;
+            Ok::<_, Error>(())
         };
         let Some(prepared) = shutdown.run_until_cancelled(prepare).await else { return Ok(()) };
         prepared?;
@@ -180,6 +182,7 @@ impl Consumer {
     pub async fn drain(mut self, handler: impl BatchHandler) -> Result<Consumption, Error> {
         self.prepare_topics().await?;
         self.await_inbox(ConsumeMode::UntilIdle).await?;
+        self.drop_denied_holds().await;
         self.add_event_ids().await;
         Ok(self.run_loop(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
     }
@@ -196,7 +199,7 @@ impl Consumer {
         mode: ConsumeMode,
         shutdown: CancellationToken,
     ) -> Result<Consumption, Error> {
-        let mut consumer = Self { rewinds: false, ..self.clone() };
+        let consumer = Self { rewinds: false, ..self.clone() };
         let Some(prepared) = shutdown.run_until_cancelled(consumer.await_inbox(mode)).await else {
             return Ok(Consumption::default());
         };

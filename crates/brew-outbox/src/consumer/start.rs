@@ -31,7 +31,7 @@ impl Consumer {
     }
 
     /// Waits until the consumer can use its inbox. A consumer that must end waits only for an unreachable database.
-    pub(super) async fn await_inbox(&mut self, mode: ConsumeMode) -> Result<(), Error> {
+    pub(super) async fn await_inbox(&self, mode: ConsumeMode) -> Result<(), Error> {
         while let Some(problem) = retry(|| self.inbox_problem()).await {
             if mode == ConsumeMode::UntilIdle {
                 return Err(Error::UnusableInbox(problem));
@@ -39,8 +39,11 @@ impl Consumer {
             tracing::warn!("not consuming yet: {problem}");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+        Ok(())
+    }
 
-        // Without a hold, a redrive refuses to reorder the key. The consumer can therefore go on.
+    /// Holds no key if the role may not. A redrive then refuses to reorder the key, so the consumer can go on.
+    pub(super) async fn drop_denied_holds(&mut self) {
         if self.options.dead_letter_aggregates_wait && retry(|| is_denied_holds(&self.db)).await {
             tracing::warn!(
                 "a dead letter will not hold its key's later events; grant this role SELECT, INSERT, UPDATE and \
@@ -48,7 +51,6 @@ impl Consumer {
             );
             self.options.dead_letter_aggregates_wait = false;
         }
-        Ok(())
     }
 
     async fn inbox_problem(&self) -> Result<Option<&'static str>, DbErr> {
