@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use brew_outbox::Consumer;
 use messaging::group::Group;
 use runtime::{Health, Supervisor, poll_readiness, return_freed_memory, serve_admin};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -42,15 +42,19 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
     tasks.spawn("kafka check", poll_readiness("kafka", health.clone(), shutdown.clone(), reach_kafka));
     let ping = database::pinger(db.clone(), &settings.database);
     tasks.spawn("database check", poll_readiness("database", health.clone(), shutdown.clone(), ping));
+
+    // The pruner must not change an inbox that has an old schema.
+    let inbox_is_current = Arc::new(Notify::new());
+    let checked = shutdown.clone().run_until_cancelled_owned(Arc::clone(&inbox_is_current).notified_owned());
     let retention = move || retention::of_all_topics(settings);
-    tasks.spawn(
-        "pruner",
-        inbox::run_pruner(db.clone(), name, settings.inbox.clone(), retention, true, shutdown.clone()),
-    );
+    let prune =
+        inbox::run_pruner(db.clone(), name, settings.inbox.clone(), retention, true, shutdown.clone());
+    tasks.spawn("pruner", async { if checked.await.is_some() { prune.await } else { Ok(()) } });
 
     let consumer = Consumer::new(name, &db, kafka, &Vec::from_iter(topics.iter().map(String::as_str)));
     tasks.spawn("receiver", async move {
-        if shutdown.run_until_cancelled(await_start(settings, &consumer, &health)).await.is_none() {
+        let start = await_start(settings, &consumer, &health, &inbox_is_current);
+        if shutdown.run_until_cancelled(start).await.is_none() {
             return Ok(());
         }
         tokio::select! {
@@ -63,11 +67,12 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
 }
 
 /// Waits for the inbox and the topics, and creates the dead letter topics.
-async fn await_start(settings: &Settings, consumer: &Consumer, health: &Health) {
+async fn await_start(settings: &Settings, consumer: &Consumer, health: &Health, inbox_is_current: &Notify) {
     health.not_ready(START, "waiting for the inbox and the topics: run `inbox-receiver doctor`");
     loop {
         let prepare = async {
             doctor::connect_to_inbox(settings).await?;
+            inbox_is_current.notify_one();
             anyhow::Ok(consumer.prepare_topics().await?)
         };
         let Err(error) = prepare.await else { break };
