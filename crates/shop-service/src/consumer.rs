@@ -9,11 +9,13 @@ use brew_outbox::{
     Consumer, Failure,
     consumer::{Batch, BatchHandler, Outcome},
 };
+use database::errors::database_error;
 use events::{Envelope, Event};
 use messaging::{
     KafkaOptions, Received,
-    consumer::{ConsumeMode, ConsumerOptions, Consumption},
+    consumer::{ApplyError, ConsumeMode, ConsumerOptions, Consumption},
 };
+use outbox::Wake;
 use runtime::fault::{CrashPoint, crash_if_armed};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
 use serde::Deserialize;
@@ -28,6 +30,9 @@ use crate::{
 
 /// The service-specific part of the consumer, which applies the shop's events to the service's database.
 pub trait Apply: Send + Sync + 'static {
+    /// The service's error type.
+    type Error: std::error::Error + Into<ApplyError> + 'static;
+
     /// The consumer's name in the inbox and in the names of its dead-letter topics.
     const NAME: &'static str;
 
@@ -45,11 +50,10 @@ pub trait Apply: Send + Sync + 'static {
         &self,
         tx: &DatabaseTransaction,
         batch: &Batch<'_, Event>,
-    ) -> impl Future<Output = Result<Work, Failure>> + Send;
+    ) -> impl Future<Output = Result<Work, Self::Error>> + Send;
 
-    /// Called after the transaction commits. `stored_rows` comes from [`Self::apply`]. `outcomes` covers the batch's
-    /// events, including those skipped as duplicates.
-    fn committed(&self, stored_rows: usize, outcomes: &[Outcome<'_>]);
+    /// Called after the transaction commits. `outcomes` includes the events that were skipped as duplicates.
+    fn committed(&self, _outcomes: &[Outcome<'_>]) {}
 
     /// Called when the consumer has stopped without an error.
     fn finished(&self, _consumption: &Consumption) {}
@@ -92,6 +96,8 @@ pub struct Subscription {
     pub output_topic: String,
     /// Whether the service runs until shutdown, or stops once it has read its topics to the end.
     pub mode: ConsumeMode,
+    /// Wakes the task that processes a batch's [stored rows](Work::stored_rows), after their commit.
+    pub wake: Wake,
 }
 
 impl Subscription {
@@ -106,7 +112,7 @@ impl Subscription {
         app: A,
         rebuild: impl Rebuild + 'static,
     ) -> Result<Monitor, inbox::Error> {
-        let Self { kafka, consumer, inbox, output_topic, mode } = self;
+        let Self { kafka, consumer, inbox, output_topic, mode, wake } = self;
         let isolate_failures = consumer.isolate_failures;
         let consumer = ConsumerOptions {
             group: consumer.group,
@@ -135,7 +141,7 @@ impl Subscription {
             output_topic,
         };
         let restore_check = Monitor::new(participant, mode);
-        service.spawn("restore check", restore_check.clone().run(rebuild, stop.clone()));
+        service.spawn_loop("restore check", restore_check.clone().run(rebuild));
 
         let retention = messaging::admin::retention_fetcher(&kafka, &consumer.topics);
         let is_checked = inbox::check_retention(&inbox, &retention).await?;
@@ -169,8 +175,8 @@ impl Subscription {
             }
             health.ready("restore check");
 
-            let handler = Handler(app);
-            handler.0.finished(&reader.consume(&handler, mode, stop.clone()).await?);
+            let handler = Handler { app, wake };
+            handler.app.finished(&reader.consume(&handler, mode, stop.clone()).await?);
             stop.cancel();
             Ok::<(), brew_outbox::Error>(())
         });
@@ -178,7 +184,10 @@ impl Subscription {
     }
 }
 
-struct Handler<A>(A);
+struct Handler<A> {
+    app: A,
+    wake: Wake,
+}
 
 impl<A: Apply> BatchHandler for Handler<A> {
     type Event = Event;
@@ -186,7 +195,7 @@ impl<A: Apply> BatchHandler for Handler<A> {
     const MAY_IGNORE_ERRORS: bool = false;
 
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
-        if self.0.ignores(envelope) {
+        if self.app.ignores(envelope) {
             return Ok(None);
         }
         envelope.decode_record(&record.key, &record.payload).map(Some).map_err(|error| error.to_string())
@@ -197,7 +206,11 @@ impl<A: Apply> BatchHandler for Handler<A> {
     }
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        let work = self.0.apply(tx, &batch).await?;
+        // A database error is passed on unchanged, because its SQLSTATE decides whether the event waits.
+        let work = self.app.apply(tx, &batch).await.map_err(|error| match database_error(&error) {
+            Some(source) => Failure::from(source.clone()),
+            None => Failure::from(Into::<ApplyError>::into(error)),
+        })?;
         batch.set_working_types(work.working_types);
         Ok(work.stored_rows)
     }
@@ -206,6 +219,9 @@ impl<A: Apply> BatchHandler for Handler<A> {
         crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
             format!("{} event(s) took effect, no offset is committed", outcomes.len())
         });
-        self.0.committed(stored_rows.unwrap_or(0), outcomes);
+        if stored_rows.is_some_and(|rows| rows > 0) {
+            self.wake.wake();
+        }
+        self.app.committed(outcomes);
     }
 }

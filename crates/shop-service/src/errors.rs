@@ -2,7 +2,6 @@
 
 use std::{error::Error, iter::successors};
 
-use brew_outbox::Failure;
 use database::errors::database_error;
 use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
@@ -20,14 +19,6 @@ pub fn apply_error(error: &(dyn Error + 'static)) -> ApplyError {
         Some(database::Failure::Data) => ApplyError::data(reason),
         None if is_invalid_event => ApplyError::data(reason),
         Some(database::Failure::Unavailable) | None => ApplyError::unavailable(reason),
-    }
-}
-
-/// Passes a database error on unchanged, because its SQLSTATE decides whether the event waits.
-pub fn failure(error: impl Error + Into<ApplyError> + 'static) -> Failure {
-    match database_error(&error) {
-        Some(source) => source.clone().into(),
-        None => error.into().into(),
     }
 }
 

@@ -9,7 +9,6 @@ use runtime::grpc;
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tokio_util::sync::CancellationToken;
 use tonic::{
     Status,
     body::Body,
@@ -18,7 +17,7 @@ use tonic::{
     service::interceptor::InterceptedService,
 };
 
-use crate::{Service, schema::Schema};
+use crate::Service;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,9 +42,6 @@ enum Error {
 }
 
 /// Opens the gRPC port.
-///
-/// # Errors
-/// Returns an error if the address cannot be bound.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))
 }
@@ -64,51 +60,39 @@ where
     service.tasks.spawn("signing keys", runtime::poll_readiness(part, health, stop.clone(), has_keys));
 
     // The server does not wait for the schema, so that a client gets an error instead of no response.
-    service.tasks.spawn("grpc", serve(api, guard, listener, timeout_ms, service.schema.clone(), stop));
-}
+    let schema = service.schema.clone();
+    service.tasks.spawn("grpc", async move {
+        tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
+        let (reporter, health_service) = tonic_health::server::health_reporter();
+        reporter.set_serving::<S>().await;
+        // Without these names, reflection would list the services of all the shop's programs.
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+                .with_service_name(S::NAME)
+                .with_service_name(tonic_health::pb::health_server::SERVICE_NAME)
+        };
+        let require_schema = move |request: tonic::Request<()>| match schema.verdict() {
+            Ok(()) => Ok(request),
+            Err(outdated) => Err(Status::unavailable(outdated.to_string())),
+        };
 
-async fn serve<S>(
-    api: S,
-    guard: Guard,
-    listener: TcpListener,
-    timeout_ms: u64,
-    schema: Schema,
-    shutdown: CancellationToken,
-) -> Result<(), Error>
-where
-    S: tonic::codegen::Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
-    S: NamedService + Clone + Send + Sync + 'static,
-{
-    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
-    let (reporter, health_service) = tonic_health::server::health_reporter();
-    reporter.set_serving::<S>().await;
-    // Without these names, reflection would list the services of all the shop's programs.
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .with_service_name(S::NAME)
-            .with_service_name(tonic_health::pb::health_server::SERVICE_NAME)
-    };
-    let require_schema = move |request: tonic::Request<()>| match schema.verdict() {
-        Ok(()) => Ok(request),
-        Err(outdated) => Err(Status::unavailable(outdated.to_string())),
-    };
-
-    let server = grpc::server(Duration::from_millis(timeout_ms))
-        .layer(telemetry::rpc::GrpcLayer)
-        .add_service(health_service)
-        .add_service(reflection().with_service_name("grpc.reflection.v1.ServerReflection").build_v1()?)
-        .add_service(
-            reflection().with_service_name("grpc.reflection.v1alpha.ServerReflection").build_v1alpha()?,
-        )
-        .add_service(InterceptedService::new(api, require_schema));
-    let stopped = grpc::shutdown_signal::<S>(reporter, shutdown);
-    match guard.tls() {
-        Some(tls) => server.serve_with_incoming_shutdown(with_tls(listener, tls.into()), stopped).await?,
-        None => server.serve_with_incoming_shutdown(grpc::incoming(listener), stopped).await?,
-    }
-    Ok(())
+        let server = grpc::server(Duration::from_millis(timeout_ms))
+            .layer(telemetry::rpc::GrpcLayer)
+            .add_service(health_service)
+            .add_service(reflection().with_service_name("grpc.reflection.v1.ServerReflection").build_v1()?)
+            .add_service(
+                reflection().with_service_name("grpc.reflection.v1alpha.ServerReflection").build_v1alpha()?,
+            )
+            .add_service(InterceptedService::new(api, require_schema));
+        let stopped = grpc::shutdown_signal::<S>(reporter, stop);
+        match guard.tls() {
+            Some(tls) => server.serve_with_incoming_shutdown(with_tls(listener, tls.into()), stopped).await?,
+            None => server.serve_with_incoming_shutdown(grpc::incoming(listener), stopped).await?,
+        }
+        Ok::<(), Error>(())
+    });
 }
 
 /// Accepts TLS connections. tonic can do this itself, but only with a certificate that never changes.

@@ -15,5 +15,5 @@ mod sweep;
 
 pub use program::{Args, Program};
 pub use service::Service;
-pub use store::{outbox_row, statement};
+pub use store::{outbox_row, parse_order_id, query_seconds, statement};
 pub use sweep::Sweep;

@@ -52,9 +52,6 @@ pub struct Program {
 
 impl Program {
     /// Sets up telemetry and signal handling, runs the command in `args`, and flushes the spans.
-    ///
-    /// # Errors
-    /// Returns an error if the set-up or the command fails.
     pub async fn run(
         self,
         args: Args,

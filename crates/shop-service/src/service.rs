@@ -29,9 +29,6 @@ impl Service {
     /// reachable, and notify the publishers of new events if `outbox.notify` is set.
     ///
     /// The service is not ready until its database has all of `migrations`. Meanwhile, it names `{program} migrate`.
-    ///
-    /// # Errors
-    /// Returns an error if the database settings are invalid.
     pub async fn start(
         program: &'static str,
         migrations: Vec<Migration>,
@@ -72,6 +69,18 @@ impl Service {
                 None => Ok(()),
             }
         });
+    }
+
+    /// Like [`Self::spawn`], for a task that has nothing to finish at shutdown. It is dropped when the service stops.
+    pub fn spawn_loop<E>(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) where
+        E: std::error::Error + Send + Sync + 'static,
+    {
+        let task = self.stop.clone().run_until_cancelled_owned(Box::pin(task));
+        self.spawn(name, async { task.await.unwrap_or(Ok(())) });
     }
 
     /// Marks start-up as complete, waits until all tasks have ended, and then closes the connection pool.

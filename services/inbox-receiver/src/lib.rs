@@ -49,9 +49,6 @@ enum Command {
 }
 
 /// Runs the program with the arguments of this process.
-///
-/// # Errors
-/// Returns an error if the settings are invalid, a task fails, or `doctor` finds a problem.
 pub async fn main() -> anyhow::Result<()> {
     let Args { flags, command } = Args::parse();
     if let Some(Command::Doctor { json }) = command {

@@ -23,7 +23,7 @@ pub(crate) enum Error {
     Kafka(#[from] messaging::Error),
 }
 
-/// Omits a deleted topic, and fails for one that the ACLs hide.
+/// Returns the retention of each topic. Omits a deleted topic, and fails if an ACL hides a topic.
 pub(crate) async fn of_all_topics(settings: &Settings) -> Result<BTreeMap<String, Option<u64>>, Error> {
     let registered = registered_topics(settings).await?;
     let existing = Group::new(&settings.kafka, &settings.consumer)?.ends(&registered).await?;

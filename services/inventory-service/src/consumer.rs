@@ -3,24 +3,24 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use brew_outbox::consumer::{Batch, Failure, Outcome};
+use brew_outbox::consumer::{Batch, Outcome};
 use events::{Envelope, Event};
 use messaging::consumer::Consumption;
-use outbox::Wake;
 use runtime::seeded::{Bug, seeded};
 use sea_orm::DatabaseTransaction;
 use shop_service::consumer::{Apply, Work};
 
-use crate::{app, tally::Tally};
+use crate::{Error, app, tally::Tally};
 
 pub(crate) struct Handler {
     pub(crate) topic: String,
-    pub(crate) new_events: Wake,
     pub(crate) tally: Arc<Tally>,
     pub(crate) print_records: bool,
 }
 
 impl Apply for Handler {
+    type Error = Error;
+
     const NAME: &str = "inventory-service";
 
     /// Only tests switch this bug on.
@@ -28,14 +28,11 @@ impl Apply for Handler {
         envelope.outbox_id.0 % 5 == 0 && seeded(Bug::SwallowsEvents)
     }
 
-    async fn apply(&self, tx: &DatabaseTransaction, batch: &Batch<'_, Event>) -> Result<Work, Failure> {
-        Ok(app::apply(tx, &self.topic, batch.events, batch.after_conflict).await?)
+    async fn apply(&self, tx: &DatabaseTransaction, batch: &Batch<'_, Event>) -> Result<Work, Error> {
+        app::apply(tx, &self.topic, batch.events, batch.after_conflict).await
     }
 
-    fn committed(&self, appended_events: usize, outcomes: &[Outcome<'_>]) {
-        if appended_events > 0 {
-            self.new_events.wake();
-        }
+    fn committed(&self, outcomes: &[Outcome<'_>]) {
         for outcome in outcomes {
             self.tally.count(outcome, self.print_records);
         }

@@ -1,10 +1,9 @@
 //! The service's error type, and its conversion to consumer errors and gRPC statuses.
 
-use brew_outbox::Failure;
 use events::Sku;
 use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
-use shop_service::errors::{apply_error, database_status, failure};
+use shop_service::errors::{apply_error, database_status};
 use telemetry::Reason;
 use tonic::Status;
 
@@ -13,13 +12,10 @@ use crate::domain::NotReserved;
 /// An error from a use case.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// A database query failed.
     #[error("database error")]
     Database(#[from] DbErr),
-    /// An outbox operation failed.
     #[error("outbox error")]
     Outbox(#[from] outbox::Error),
-    /// An event confirms an order that has no reserved stock.
     #[error(transparent)]
     NotReserved(#[from] NotReserved),
     /// A concurrent batch has created a reservation for one of the same orders. The caller should retry the batch.
@@ -28,18 +24,11 @@ pub(crate) enum Error {
     /// A concurrent change to the stock has altered which orders can be reserved. The caller should retry the batch.
     #[error("the stock changed concurrently")]
     StockChanged,
-    /// The SKU is not stocked.
     #[error("sku: `{0}` is not stocked")]
     NoSku(Sku),
     /// The idempotency key was used for a different request. Nothing was changed.
     #[error("idempotency_key: was already used for a different request")]
     KeyReused,
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        failure(error)
-    }
 }
 
 impl From<Error> for ApplyError {

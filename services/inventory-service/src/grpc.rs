@@ -10,14 +10,10 @@ use proto::inventory::v1::{
 use sea_orm::DatabaseConnection;
 use tonic::{Request, Response, Status};
 
-use crate::{
-    Error,
-    app::{get_stock, list_stock, restock},
-};
+use crate::{Error, app::restock, store::stock};
 
 const MAX_QUANTITY: i32 = 1_000_000;
 
-/// The implementation of the gRPC `InventoryService`.
 pub(crate) struct Inventory {
     pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
@@ -33,7 +29,8 @@ impl InventoryService for Inventory {
         self.guard.caller(request.metadata()).await?;
         let sku = sku(request.into_inner().sku)?;
         let _permit = self.gate.enter().await.map_err(Error::from)?;
-        let available = get_stock(&self.db, &sku).await?;
+        let found = stock::find(&self.db, &sku).await.map_err(Error::from)?;
+        let available = found.ok_or_else(|| Error::NoSku(sku.clone()))?;
         Ok(Response::new(GetStockResponse { level: Some(level(sku, available)) }))
     }
 
@@ -43,7 +40,7 @@ impl InventoryService for Inventory {
     ) -> Result<Response<ListStockResponse>, Status> {
         self.guard.caller(request.metadata()).await?;
         let _permit = self.gate.enter().await.map_err(Error::from)?;
-        let levels = list_stock(&self.db).await?;
+        let levels = stock::list(&self.db).await.map_err(Error::from)?;
         let levels = levels.into_iter().map(|(sku, available)| level(sku, available)).collect();
         Ok(Response::new(ListStockResponse { levels }))
     }

@@ -19,12 +19,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 struct Args {
     #[command(flatten)]
     common: shop_service::Args,
-    /// Exit after reading the topics to the end.
-    #[arg(long)]
-    exit_when_idle: bool,
-    /// Print INSERT for each applied event and DUP for each skipped duplicate, and print the totals on exit.
-    #[arg(long)]
-    print_records: bool,
+    #[command(flatten)]
+    options: Options,
 }
 
 #[tokio::main]
@@ -38,6 +34,5 @@ async fn main() -> anyhow::Result<()> {
         admin: settings.admin.address,
         drain_grace_ms: settings.drain_grace_ms,
     };
-    let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
-    program.run(args.common, async |shutdown| serve(settings, options, shutdown).await.map(drop)).await
+    program.run(args.common, async |shutdown| serve(settings, args.options, shutdown).await.map(drop)).await
 }

@@ -1,5 +1,4 @@
-//! Starts the service's tasks: the restore check, the consumer and the gRPC server. The restore check detects whether
-//! the database has lost transactions. If so, it rebuilds the lost data from Kafka.
+//! Starts the service's tasks: the restore check, the consumer and the gRPC server.
 
 use std::sync::Arc;
 
@@ -21,18 +20,17 @@ use crate::{
 };
 
 /// The options that come from the command line.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct Options {
-    /// Stop after reading the topics to the end.
+    /// Exit after reading the topics to the end.
+    #[arg(long)]
     pub exit_when_idle: bool,
-    /// Print `INSERT` for each applied event and `DUP` for each skipped duplicate, and print the totals on exit.
+    /// Print INSERT for each applied event and DUP for each skipped duplicate, and print the totals on exit.
+    #[arg(long)]
     pub print_records: bool,
 }
 
 /// Runs the service until `shutdown`, and returns the numbers of consumed events.
-///
-/// # Errors
-/// Returns an error if the settings cannot be used, or if a task fails.
 pub async fn serve(
     settings: Settings,
     options: Options,
@@ -43,21 +41,18 @@ pub async fn serve(
     let listener = grpc::bind(settings.grpc.address).await?;
     let mut service =
         Service::start(Handler::NAME, migrations(), &database, &admin, &outbox, shutdown).await?;
-    let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.inventory);
+    let (db, topic) = (service.db.clone(), settings.topics.inventory);
 
     let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
-    let subscription = Subscription { kafka, consumer, inbox, output_topic: topic.clone(), mode };
+    let wake = service.new_events.clone();
+    let subscription = Subscription { kafka, consumer, inbox, output_topic: topic.clone(), mode, wake };
     let tally = Arc::new(Tally::default());
-    let handler = Handler {
-        topic: topic.clone(),
-        new_events: service.new_events.clone(),
-        tally: Arc::clone(&tally),
-        print_records: options.print_records,
-    };
+    let handler =
+        Handler { topic: topic.clone(), tally: Arc::clone(&tally), print_records: options.print_records };
     let restore_check = subscription.start(&mut service, handler, Rebuilder { topic }).await?;
     if mode == ConsumeMode::Forever {
         let has_backlog = || async { Ok(false) };
-        service.spawn("progress", progress::report(restore_check.participant(), has_backlog, stop));
+        service.spawn_loop("progress", progress::report(restore_check.participant(), has_backlog));
     }
 
     let inventory = Inventory { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &database) };

@@ -1,9 +1,8 @@
 //! The service's error type, and its conversion to gRPC statuses and consumer errors.
 
-use brew_outbox::Failure;
 use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
-use shop_service::errors::{apply_error, database_status, failure};
+use shop_service::errors::{apply_error, database_status};
 use telemetry::Reason;
 use tonic::Status;
 
@@ -52,12 +51,6 @@ impl From<Error> for Status {
                 Self::internal("internal error")
             }
         }
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        failure(error)
     }
 }
 

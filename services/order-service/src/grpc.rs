@@ -31,7 +31,6 @@ use crate::{
 const DEFAULT_PAGE: i32 = 20;
 const MAX_PAGE: i32 = 100;
 
-/// The implementation of the gRPC `OrderService`.
 pub(crate) struct Orders {
     pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,

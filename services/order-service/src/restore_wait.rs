@@ -11,7 +11,6 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use database::with_timeout;
 use sea_orm::{DatabaseConnection, DbErr, TransactionTrait};
 use tokio::{sync::Notify, time::Instant};
-use tokio_util::sync::CancellationToken;
 
 use crate::store::restored;
 
@@ -33,23 +32,15 @@ impl RestoreWait {
         ended.await;
     }
 
-    /// Serves the calls of [`Self::wait`] until `shutdown`.
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        db: DatabaseConnection,
-        shutdown: CancellationToken,
-    ) -> Result<(), Infallible> {
-        let serving = async {
-            loop {
-                self.requested.notified().await;
-                if let Err(error) = with_timeout(await_result(&db)).await {
-                    tracing::warn!(%error, "failed to wait for the restore check");
-                }
-                self.ended.notify_waiters();
+    /// Serves the calls of [`Self::wait`].
+    pub(crate) async fn run(self: Arc<Self>, db: DatabaseConnection) -> Result<(), Infallible> {
+        loop {
+            self.requested.notified().await;
+            if let Err(error) = with_timeout(await_result(&db)).await {
+                tracing::warn!(%error, "failed to wait for the restore check");
             }
-        };
-        shutdown.run_until_cancelled(serving).await;
-        Ok(())
+            self.ended.notify_waiters();
+        }
     }
 }
 

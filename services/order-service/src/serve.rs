@@ -34,9 +34,6 @@ use crate::{
 
 /// Runs the service until `shutdown`, then finishes the gRPC calls in progress. The caller binds `listener` itself,
 /// which lets it use port 0 and learn the assigned port.
-///
-/// # Errors
-/// Returns an error if the settings cannot be used, or if a task fails.
 pub async fn serve(
     settings: Settings,
     listener: TcpListener,
@@ -51,9 +48,9 @@ pub async fn serve(
     let admission = start_admission(&mut service, &settings);
     let watched = WatchedOrders::default();
     let watch_interval = Duration::from_millis(grpc.watch_interval_ms.get());
-    service.spawn("watched orders", watched.clone().run(db.clone(), watch_interval, stop.clone()));
+    service.spawn_loop("watched orders", watched.clone().run(db.clone(), watch_interval));
     let restore_wait = Arc::new(RestoreWait::default());
-    service.spawn("restore wait", Arc::clone(&restore_wait).run(db.clone(), stop.clone()));
+    service.spawn_loop("restore wait", Arc::clone(&restore_wait).run(db.clone()));
     if settings.relay.in_process {
         start_relay(&mut service, &settings)?;
     }
@@ -96,7 +93,7 @@ fn start_admission(service: &mut Service, settings: &Settings) -> Admission {
     groups.push(settings.consumer.group.clone());
     let outages = Outages::new(&settings.kafka, groups);
 
-    service.spawn("admission", admission.clone().run(service.db.clone(), outages, service.stop.clone()));
+    service.spawn_loop("admission", admission.clone().run(service.db.clone(), outages));
     admission
 }
 
@@ -125,9 +122,7 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), relay::
     Ok(())
 }
 
-/// Starts the restore check, the consumer, the gauges and the task that cancels overdue orders. The restore check
-/// detects whether the database has lost transactions. If so, it rebuilds the lost data from Kafka. Returns a handle
-/// for waiting until the check has passed.
+/// Starts the restore check, the consumer, the gauges and the task that cancels overdue orders.
 async fn start_background(
     service: &mut Service,
     settings: &Settings,
@@ -136,11 +131,17 @@ async fn start_background(
     let Settings { kafka, consumer, inbox, .. } = settings.clone();
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.orders.clone());
 
-    let subscription =
-        Subscription { kafka, consumer, inbox, output_topic: topic.clone(), mode: ConsumeMode::Forever };
-    let handler = Handler { topic: topic.clone(), new_events: service.new_events.clone() };
+    let wake = service.new_events.clone();
+    let subscription = Subscription {
+        kafka,
+        consumer,
+        inbox,
+        output_topic: topic.clone(),
+        mode: ConsumeMode::Forever,
+        wake,
+    };
     let rebuilder = Rebuilder { topic: topic.clone(), answer_timeout };
-    let restore_check = subscription.start(service, handler, rebuilder).await?;
+    let restore_check = subscription.start(service, Handler { topic: topic.clone() }, rebuilder).await?;
 
     let sweeper = Sweeper {
         db: db.clone(),
@@ -149,7 +150,7 @@ async fn start_background(
         max_wait: Duration::from_millis(settings.orders.max_wait_ms),
         wake: service.new_events.clone(),
     };
-    service.spawn("sweeper", sweeper.run(restore_check.clone(), stop.clone()));
+    service.spawn_loop("sweeper", sweeper.run(restore_check.clone()));
 
     let stall = database::poll_gauge(&catalogue::PIPELINE_STALL, db.clone(), stall_s, stop.clone());
     service.spawn("pipeline stall", stall);

@@ -17,7 +17,6 @@ use shop_service::{
     Sweep,
     recovery::{self, progress::Probe, restore::Monitor},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::app::{end_stall, expire_orders};
 
@@ -33,20 +32,11 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Waits until the database has been checked for lost transactions, then runs two loops until `shutdown`. One loop
-    /// checks that events flow through the pipeline, and the other cancels overdue orders. Failures are logged and
-    /// retried.
-    pub(crate) async fn run(
-        self,
-        restore_check: Monitor,
-        shutdown: CancellationToken,
-    ) -> Result<(), recovery::Error> {
+    /// Starts when the restore check has passed. Failures are logged and retried.
+    pub(crate) async fn run(self, restore_check: Monitor) -> Result<(), recovery::Error> {
         let probe = Probe::new(restore_check.participant(), &PEERS)?;
-        let sweeping = async {
-            restore_check.passed().await;
-            tokio::join!(self.probe_pipeline(probe), self.cancel_overdue())
-        };
-        shutdown.run_until_cancelled(sweeping).await;
+        restore_check.passed().await;
+        tokio::join!(self.probe_pipeline(probe), self.cancel_overdue());
         Ok(())
     }
 

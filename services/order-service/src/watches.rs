@@ -10,7 +10,6 @@ use std::{
 use events::OrderId;
 use sea_orm::DatabaseConnection;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::store;
 
@@ -28,20 +27,11 @@ impl WatchedOrders {
         changes
     }
 
-    pub(crate) async fn run(
-        self,
-        db: DatabaseConnection,
-        interval: Duration,
-        shutdown: CancellationToken,
-    ) -> Result<(), Infallible> {
-        let polling = async {
-            loop {
-                tokio::time::sleep(interval).await;
-                self.poll(&db).await;
-            }
-        };
-        shutdown.run_until_cancelled(polling).await;
-        Ok(())
+    pub(crate) async fn run(self, db: DatabaseConnection, interval: Duration) -> Result<(), Infallible> {
+        loop {
+            tokio::time::sleep(interval).await;
+            self.poll(&db).await;
+        }
     }
 
     async fn poll(&self, db: &DatabaseConnection) {

@@ -5,7 +5,6 @@ use sha2::{Digest, Sha256};
 /// A simulated failure of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The request is handled normally.
     None,
     /// The request succeeds after a delay.
     Slow,
@@ -17,7 +16,6 @@ pub(crate) enum Fault {
     FailBefore,
     /// The operation is performed, but the response is HTTP 500.
     FailAfter,
-    /// The response is HTTP 429.
     TooManyRequests,
 }
 

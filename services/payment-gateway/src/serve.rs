@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use database::{Migration, migration};
 use runtime::{Health, Supervisor, serve_admin};
 use tokio::net::TcpListener;
@@ -12,20 +13,6 @@ use crate::{
     settings::Settings,
 };
 
-/// Why the gateway failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The database settings are invalid.
-    #[error(transparent)]
-    Database(#[from] database::Error),
-    /// The port cannot be used.
-    #[error("failed to listen on the port")]
-    Listen(#[from] std::io::Error),
-    /// A task failed.
-    #[error(transparent)]
-    Runtime(#[from] runtime::Error),
-}
-
 /// Every migration of the gateway's database.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
@@ -33,26 +20,19 @@ pub fn migrations() -> Vec<Migration> {
 }
 
 /// Serves until `shutdown`. The caller binds `listener` itself, which lets it use port 0 and learn the assigned port.
-///
-/// # Errors
-/// Returns an error if the database settings are invalid or a task fails.
 pub async fn serve(
     settings: Settings,
     listener: TcpListener,
     shutdown: CancellationToken,
-) -> Result<(), Error> {
+) -> anyhow::Result<()> {
     let db = database::connect_for_lookups(&settings.database).await?;
-    tracing::info!(address = %listener.local_addr()?, "listening on the HTTP port");
+    let address = listener.local_addr().context("failed to listen on the port")?;
+    tracing::info!(%address, "listening on the HTTP port");
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
-    let watch = runtime::poll_readiness(
-        "database",
-        health,
-        shutdown.clone(),
-        database::pinger(db.clone(), &settings.database),
-    );
-    tasks.spawn("readiness", watch);
+    let ping = database::pinger(db.clone(), &settings.database);
+    tasks.spawn("readiness", runtime::poll_readiness("database", health, shutdown.clone(), ping));
     let routes = routes(Gateway { db, misbehave: settings.misbehave });
     tasks.spawn("http", async move {
         axum::serve(listener, routes).with_graceful_shutdown(shutdown.cancelled_owned()).await

@@ -32,7 +32,6 @@ pub(crate) enum Refusal {
     KeyReused,
     /// A request with the same idempotency key is in progress.
     InFlight,
-    /// A database query failed.
     Database(DbErr),
 }
 

@@ -1,10 +1,9 @@
 //! The service's error type, and its conversion to consumer errors and gRPC statuses.
 
-use brew_outbox::Failure;
 use events::OrderId;
 use messaging::consumer::ApplyError;
 use sea_orm::DbErr;
-use shop_service::errors::{apply_error, failure};
+use shop_service::errors::apply_error;
 use telemetry::Reason;
 use tonic::Status;
 
@@ -25,12 +24,6 @@ pub enum Error {
     /// There is no such payment.
     #[error("order_id: there is no payment for `{0}`")]
     NoPayment(OrderId),
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        failure(error)
-    }
 }
 
 impl From<Error> for ApplyError {

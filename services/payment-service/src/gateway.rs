@@ -14,7 +14,6 @@ use crate::{
     store::calls::{Call, Leased},
 };
 
-/// A client for the payment provider's API.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     client: reqwest::Client,

@@ -11,7 +11,6 @@ use tonic::{Request, Response, Status};
 
 use crate::{Error, app::get_payment};
 
-/// The implementation of the gRPC `PaymentService`.
 pub(crate) struct Payments {
     pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,

@@ -1,5 +1,4 @@
-//! Starts the service's tasks: the restore check, the consumer, the sender of provider calls and the gRPC server. The
-//! restore check detects whether the database has lost transactions. If so, it rebuilds the lost data from Kafka.
+//! Starts the service's tasks: the restore check, the consumer, the sender of provider calls and the gRPC server.
 
 use std::{
     sync::{Arc, Mutex},
@@ -34,9 +33,6 @@ use crate::{
 };
 
 /// Runs the service until `shutdown`.
-///
-/// # Errors
-/// Returns an error if the settings cannot be used, or if a task fails.
 pub async fn serve(settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
     let Settings { database, admin, outbox, kafka, consumer, inbox, .. } = settings;
     let guard = Guard::for_listener(&settings.auth, &settings.tls, settings.grpc.address).await?;
@@ -50,10 +46,16 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> anyhow::R
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.payments);
 
     let new_calls = Wake::default();
-    let subscription =
-        Subscription { kafka, consumer, inbox, output_topic: topic.clone(), mode: ConsumeMode::Forever };
-    let restore_check =
-        subscription.start(&mut service, Handler { new_calls: new_calls.clone() }, Rebuilder).await?;
+    let wake = new_calls.clone();
+    let subscription = Subscription {
+        kafka,
+        consumer,
+        inbox,
+        output_topic: topic.clone(),
+        mode: ConsumeMode::Forever,
+        wake,
+    };
+    let restore_check = subscription.start(&mut service, Handler, Rebuilder).await?;
     let participant = restore_check.participant();
 
     let worker = Worker {
@@ -73,7 +75,7 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> anyhow::R
         }
     });
     let has_backlog = move || worker.clone().has_backlog();
-    service.spawn("progress", progress::report(participant, has_backlog, stop.clone()));
+    service.spawn_loop("progress", progress::report(participant, has_backlog));
     service.spawn(
         "oldest call",
         database::poll_gauge(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, stop),

@@ -25,7 +25,7 @@ use tracing::Instrument;
 
 use crate::{
     Error,
-    app::{give_up_call, postpone_call, settle_calls, take_calls, withdraw_call},
+    app::{postpone_call, settle_calls, take_calls, withdraw_call},
     circuit::Circuit,
     domain::Outcome,
     gateway::{Answer, Gateway},
@@ -199,7 +199,7 @@ impl Worker {
                         error = %database::reason(&error), order = %call.order_id,
                         "the payment is locked; retrying the call"
                     );
-                    postpone_call(&self.db, call, self.delay(call.attempts), None).await
+                    Ok(postpone_call(&self.db, call, self.delay(call.attempts), None).await?)
                 }
                 settled => settled,
             },
@@ -222,7 +222,7 @@ impl Worker {
     async fn give_up(&self, call: &Call, why: &str) -> Result<(), Error> {
         let (order, operation) = (call.order_id, call.operation.as_str());
         tracing::error!(%order, operation, why, "the provider call is stuck and needs an operator");
-        give_up_call(&self.db, call, why).await
+        Ok(calls::mark_stuck(&self.db, &call.idempotency_key, why).await?)
     }
 
     fn circuit(&self) -> MutexGuard<'_, Circuit> {
@@ -236,7 +236,7 @@ impl Worker {
             %order, operation, attempt, why, ?delay,
             "the outcome of the provider call is unknown; retrying with the same idempotency key"
         );
-        postpone_call(&self.db, call, delay, Some(why)).await
+        Ok(postpone_call(&self.db, call, delay, Some(why)).await?)
     }
 
     fn delay(&self, attempts: i32) -> Duration {

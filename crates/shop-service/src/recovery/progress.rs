@@ -14,7 +14,6 @@ use std::time::Duration;
 use messaging::{Offsets, group::Group};
 use sea_orm::DbErr;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::recovery::{Error, Participant, restore::Fence};
@@ -33,40 +32,28 @@ fn report_group(service: &Participant, name: &str) -> Result<Group, Error> {
     Ok(Group::new(&service.kafka, &format!("brew.answered.{name}"))?)
 }
 
-/// Reports the progress of `service` once a second, until `shutdown`. A report holds offsets: the service has consumed
-/// every event below them and has published its replies. No report is sent while `is_backlogged` returns true, which
-/// means that the service is behind with other work, such as calls to the payment provider.
-///
-/// # Errors
-/// Returns an error if the Kafka client settings are invalid.
-pub async fn report<F>(
-    service: Participant,
-    is_backlogged: impl Fn() -> F,
-    shutdown: CancellationToken,
-) -> Result<(), Error>
+/// Reports the progress of `service` once a second. No report is sent while `is_backlogged` returns true, which means
+/// that the service is behind with other work, such as calls to the payment provider.
+pub async fn report<F>(service: Participant, is_backlogged: impl Fn() -> F) -> Result<(), Error>
 where
     F: Future<Output = Result<bool, DbErr>>,
 {
     let reports = report_group(&service, service.name)?;
     let mut stages = Stages::new(service)?;
-    let reporting = async {
-        loop {
-            sleep(REPORT_INTERVAL).await;
-            let round = async {
-                let consumed = stages.await_consumer().await?;
-                if !is_backlogged().await? {
-                    stages.await_outbox().await?;
-                    reports.commit(consumed, Uuid::new_v4().to_string()).await?;
-                }
-                Ok::<_, Error>(())
-            };
-            if let Err(error) = round.await {
-                tracing::warn!(error = telemetry::chain(&error), "cannot report progress; retrying");
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        let round = async {
+            let consumed = stages.await_consumer().await?;
+            if !is_backlogged().await? {
+                stages.await_outbox().await?;
+                reports.commit(consumed, Uuid::new_v4().to_string()).await?;
             }
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = round.await {
+            tracing::warn!(error = telemetry::chain(&error), "cannot report progress; retrying");
         }
-    };
-    shutdown.run_until_cancelled(reporting).await;
-    Ok(())
+    }
 }
 
 /// Checks that a service's events reach its peers, and that the service applies the peers' replies. A peer is another
@@ -79,9 +66,6 @@ pub struct Probe {
 impl Probe {
     /// Creates the Kafka clients that [`Self::round_trip`] needs. `peers` names the services that reply to the events
     /// of `service`.
-    ///
-    /// # Errors
-    /// Returns an error if the Kafka client settings are invalid.
     pub fn new(service: Participant, peers: &[&'static str]) -> Result<Self, Error> {
         let peers = peers
             .iter()

@@ -1,4 +1,4 @@
-//! Remembers what the database does not know about the events of revoked key queues, until they are read again.
+//! Retains the unsaved state of the events of revoked key queues, until those events are read again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,7 +18,7 @@ use crate::event::{Event, KeyHash, Partition};
 
 /// The limit for unfinished records from Kafka.
 pub(crate) const WINDOW: Size = Size { events: 5_000, bytes: 8 << 20 };
-/// The limit for all records beyond the stored offsets. Of a finished one, only the id is kept.
+/// The limit for all records beyond the stored offsets. A finished record retains only its id.
 const MAX_UNSTORED_OFFSETS: usize = 100_000;
 /// The limit for a [`Share::Overdue`].
 const OVERDUE: Size = Size { events: 1_000, bytes: 2 << 20 };

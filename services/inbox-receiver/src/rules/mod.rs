@@ -353,7 +353,7 @@ impl Delivery {
         changes
     }
 
-    /// `schedule` is that of the first event.
+    /// `schedule` applies to the first event.
     fn store(&mut self, run: Run, mut schedule: Schedule, waiting: &mut Vec<Waiting>) {
         let Run { mut history, mut events, .. } = run;
         if events[0].row.is_some() {

@@ -33,7 +33,7 @@ impl Gap {
     }
 }
 
-/// `truncated_at` is an offset from which the log may have new records in place of those that were read.
+/// `truncated_at` is an offset from which Kafka may have replaced records that were already read.
 pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_at: Option<i64>) -> Start {
     let at = |offset: i64, gap| Start { offset: offset.max(log.start), gap };
     let is_recreated =

@@ -6,7 +6,6 @@ use events::{Event, OrderId};
 
 use super::{Levels, NotReserved, Reservation};
 
-/// Reservations by order id.
 pub(crate) type Reservations = BTreeMap<OrderId, Reservation>;
 
 /// The state that results from a batch of events.
@@ -24,9 +23,6 @@ pub(crate) struct Decision {
 /// Computes the reservations, stock levels and stock events that result from applying `events` in order. `before` must
 /// contain the existing reservations of the events' orders. `levels` must contain every stocked SKU that the events can
 /// affect.
-///
-/// # Errors
-/// Returns [`NotReserved`] if an event confirms an order that has no reserved stock.
 pub(crate) fn decide<'e>(
     events: impl Iterator<Item = &'e Event>,
     before: &Reservations,

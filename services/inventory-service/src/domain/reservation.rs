@@ -13,7 +13,6 @@ use events::{
 /// The available quantity of each SKU. A missing SKU counts as zero.
 pub(crate) type Levels = BTreeMap<Sku, i64>;
 
-/// The status of a reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Status {
     /// No event of the order has been applied yet. This status is never committed to the database.
@@ -42,7 +41,6 @@ impl Status {
         }
     }
 
-    /// Parses a value of the column `reservations.status`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|status| status.as_str() == text)
     }
@@ -51,9 +49,7 @@ impl Status {
 /// One order's reservation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reservation {
-    /// The order's id.
     pub(crate) order_id: OrderId,
-    /// The reservation's status.
     pub(crate) status: Status,
     /// The version, which increases by one with each change.
     pub(crate) version: i64,
@@ -70,16 +66,12 @@ pub(crate) struct NotReserved {
 }
 
 impl Reservation {
-    /// Creates an empty reservation with the status [`Status::New`].
     pub(crate) fn new(order_id: OrderId) -> Self {
         Self { order_id, status: Status::New, version: 0, lines: Vec::new() }
     }
 
     /// Applies `event` to the reservation and to `levels`. Returns the stock event to publish, or `None` if nothing
     /// changed.
-    ///
-    /// # Errors
-    /// Returns [`NotReserved`] if `event` confirms an order that has no reserved stock.
     pub(crate) fn apply(&mut self, event: &Event, levels: &mut Levels) -> Result<Option<Event>, NotReserved> {
         match event {
             Event::OrderCreated(order) => Ok(self.reserve(order, levels)),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use database::TracedStatement;
 use events::{OrderId, ReservedLine, Sku};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, SqlErr, Value};
-use shop_service::statement;
+use shop_service::{parse_order_id, statement};
 
 use crate::domain::{Reservation, Reservations, Status};
 
@@ -37,7 +37,7 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) ->
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
     let mut found = Reservations::new();
     for row in tx.query_all_raw(statement(LOCK, [ids.into()])).traced("SELECT", "reservations").await? {
-        let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
+        let order_id = parse_order_id(&row.try_get::<String>("", "order_id")?)?;
         let status: String = row.try_get("", "status")?;
         let status = Status::parse(&status)
             .ok_or_else(|| DbErr::Type(format!("{order_id} has the unknown status {status}")))?;
@@ -51,7 +51,7 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) ->
     for row in
         tx.query_all_raw(statement(FIND_LINES, [ids.into()])).traced("SELECT", "reservation_lines").await?
     {
-        let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
+        let order_id = parse_order_id(&row.try_get::<String>("", "order_id")?)?;
         if let Some(reservation) = found.get_mut(&order_id) {
             let (sku, quantity) = (Sku(row.try_get("", "sku")?), row.try_get("", "quantity")?);
             reservation.lines.push(ReservedLine { sku, quantity });
@@ -111,8 +111,4 @@ fn columns(reservations: &[&Reservation]) -> [Value; 3] {
     let statuses: Vec<String> = reservations.iter().map(|one| one.status.as_str().to_owned()).collect();
     let versions: Vec<i64> = reservations.iter().map(|one| one.version).collect();
     [ids.into(), statuses.into(), versions.into()]
-}
-
-fn parse_id(text: &str) -> Result<OrderId, DbErr> {
-    text.parse().map_err(|error: events::IdError| DbErr::Type(error.to_string()))
 }

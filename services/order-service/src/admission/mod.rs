@@ -17,7 +17,6 @@ use std::{
 
 use sea_orm::{DatabaseConnection, DbErr};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::store::open_orders;
@@ -65,26 +64,17 @@ impl Admission {
         self.placed.fetch_add(1, Relaxed);
     }
 
-    /// Renews the quota until `shutdown`.
-    pub(crate) async fn run(
-        self,
-        db: DatabaseConnection,
-        mut outages: Outages,
-        shutdown: CancellationToken,
-    ) -> Result<(), Infallible> {
+    /// Keeps renewing the quota.
+    pub(crate) async fn run(self, db: DatabaseConnection, mut outages: Outages) -> Result<(), Infallible> {
         let mut history = History::new(self.limits, Instant::now());
-        let renewing = async {
-            loop {
-                let is_due =
-                    !self.has_quota() || history.is_census_due(self.placed.load(Relaxed), Instant::now());
-                if is_due && let Err(error) = self.renew_quota(&db, &mut history, &mut outages).await {
-                    tracing::debug!(%error, "failed to count the open orders");
-                }
-                tokio::time::sleep(CENSUS_INTERVAL).await;
+        loop {
+            let is_due =
+                !self.has_quota() || history.is_census_due(self.placed.load(Relaxed), Instant::now());
+            if is_due && let Err(error) = self.renew_quota(&db, &mut history, &mut outages).await {
+                tracing::debug!(%error, "failed to count the open orders");
             }
-        };
-        shutdown.run_until_cancelled(renewing).await;
-        Ok(())
+            tokio::time::sleep(CENSUS_INTERVAL).await;
+        }
     }
 
     async fn renew_quota(

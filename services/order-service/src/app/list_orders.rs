@@ -5,9 +5,7 @@ use sea_orm::DatabaseConnection;
 
 use crate::{Error, domain::Order, store};
 
-/// One page of orders.
 pub(crate) struct Page {
-    /// The orders, newest first.
     pub(crate) orders: Vec<Order>,
     /// The value of `before` that fetches the next page, or `None` on the last page.
     pub(crate) next: Option<OrderId>,

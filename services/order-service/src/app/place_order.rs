@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placed {
     /// The new order, or the existing one if the request was a repeat.
-    pub order: Order,
+    pub(crate) order: Order,
     /// True if an earlier request had the same idempotency key and body. The repeated request stored nothing.
     pub replayed: bool,
 }

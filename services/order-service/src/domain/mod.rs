@@ -9,5 +9,6 @@ mod state_names;
 pub use invalid::Invalid;
 pub use new_order::NewOrder;
 pub(crate) use new_order::{MenuItem, PricedOrder, RequestedLine};
-pub use order::Order;
-pub use saga::{Input, OrderStatus, PaymentAnswer, Refused, Saga, Step, StockAnswer};
+pub(crate) use order::Order;
+pub use saga::Refused;
+pub(crate) use saga::{Input, OrderStatus, PaymentAnswer, Saga, Step, StockAnswer};

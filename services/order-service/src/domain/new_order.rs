@@ -15,12 +15,9 @@ const MAX_QUANTITY: i32 = 1000;
 const MAX_SKU_BYTES: usize = 64;
 const KEY_LENGTH: std::ops::RangeInclusive<usize> = 16..=255;
 
-/// One line of a requested order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestedLine {
-    /// The product to order.
     pub(crate) sku: Sku,
-    /// The number of units.
     pub(crate) quantity: i32,
 }
 
@@ -43,10 +40,7 @@ pub struct NewOrder {
 }
 
 impl NewOrder {
-    /// Runs every check that does not need the menu.
-    ///
-    /// # Errors
-    /// Returns an error that names the first invalid field.
+    /// Runs every check that does not need the menu. The error names the first invalid field.
     pub(crate) fn parse(
         customer: String,
         lines: Vec<RequestedLine>,
@@ -91,7 +85,6 @@ impl NewOrder {
         Self::parse(customer, lines.collect(), key, order.payment_token.clone()).ok()
     }
 
-    /// Returns the SKUs to look up on the menu.
     pub(crate) fn skus(&self) -> Vec<String> {
         self.lines.iter().map(|line| line.sku.0.clone()).collect()
     }
@@ -138,10 +131,7 @@ impl NewOrder {
         hash.finalize().to_vec()
     }
 
-    /// Prices the order from `menu`.
-    ///
-    /// # Errors
-    /// Returns an error if a SKU is not on the menu, if the lines have different currencies, or if the total overflows.
+    /// Fails if a SKU is not on the menu, if the lines have different currencies, or if the total overflows.
     pub(crate) fn price(&self, menu: &BTreeMap<Sku, MenuItem>) -> Result<PricedOrder<'_>, Invalid> {
         let mut priced = Vec::with_capacity(self.lines.len());
         let mut total: i64 = 0;
@@ -173,7 +163,6 @@ impl NewOrder {
 #[derive(Debug, Clone)]
 pub(crate) struct PricedOrder<'a> {
     pub(crate) request: &'a NewOrder,
-    /// The products, with their quantities and unit prices.
     pub(crate) lines: Vec<OrderLine>,
     /// The total price of all lines, in minor units.
     pub(crate) total_minor: i64,

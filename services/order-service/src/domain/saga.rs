@@ -8,9 +8,8 @@ use events::{
     PaymentCaptured, PaymentRefunded,
 };
 
-/// The status of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OrderStatus {
+pub(crate) enum OrderStatus {
     /// The order is accepted and waits for its stock or payment result.
     Pending,
     /// The stock is reserved and the payment is authorized.
@@ -24,8 +23,7 @@ pub enum OrderStatus {
 impl OrderStatus {
     /// Whether the status can no longer change. `Cancelled` is final even while the other services are still undoing
     /// the reservation and the payment.
-    #[must_use]
-    pub fn is_final(self) -> bool {
+    pub(crate) fn is_final(self) -> bool {
         match self {
             Self::Pending | Self::Confirmed => false,
             Self::Completed | Self::Cancelled => true,
@@ -35,7 +33,7 @@ impl OrderStatus {
 
 /// The most advanced state that inventory-service has reported for the order. Later variants are more advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StockAnswer {
+pub(crate) enum StockAnswer {
     /// No stock event has arrived yet.
     None,
     /// The stock is reserved for the order.
@@ -50,7 +48,7 @@ pub enum StockAnswer {
 
 /// The most advanced state that payment-service has reported for the order. Later variants are more advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PaymentAnswer {
+pub(crate) enum PaymentAnswer {
     /// No payment event has arrived yet.
     None,
     /// The provider has authorized the amount.
@@ -69,7 +67,7 @@ pub enum PaymentAnswer {
 
 /// An input to the order's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Input<'e> {
+pub(crate) enum Input<'e> {
     /// An event from inventory-service or payment-service.
     Answer(&'e Event),
     /// The order's deadline has passed.
@@ -105,38 +103,29 @@ pub enum Refused {
 
 /// One state transition, with the event to publish for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
-    /// The status before the transition.
-    pub from: OrderStatus,
-    /// The status after the transition.
-    pub to: OrderStatus,
+pub(crate) struct Step {
+    pub(crate) from: OrderStatus,
+    pub(crate) to: OrderStatus,
     /// The order's version after the transition.
-    pub version: i64,
-    /// The event to append to the outbox.
-    pub event: Event,
+    pub(crate) version: i64,
+    pub(crate) event: Event,
 }
 
 /// The state of one order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Saga {
-    /// The order's id.
-    pub order_id: OrderId,
+pub(crate) struct Saga {
+    pub(crate) order_id: OrderId,
     /// The order's total in minor units. The payment must have this amount.
-    pub total_minor: i64,
+    pub(crate) total_minor: i64,
     /// The ISO 4217 currency code.
-    pub currency: String,
-    /// The order's status.
-    pub status: OrderStatus,
-    /// The furthest state that inventory-service has reported for the order's reservation. A late event cannot move it
-    /// backwards.
-    pub stock: StockAnswer,
-    /// The furthest state that payment-service has reported for the order's payment. A late event cannot move it
-    /// backwards.
-    pub payment: PaymentAnswer,
+    pub(crate) currency: String,
+    pub(crate) status: OrderStatus,
+    pub(crate) stock: StockAnswer,
+    pub(crate) payment: PaymentAnswer,
     /// The reason for the cancellation. It is set if and only if the order is cancelled.
-    pub cancel_reason: Option<CancelReason>,
+    pub(crate) cancel_reason: Option<CancelReason>,
     /// The version, which increases by one with each change.
-    pub version: i64,
+    pub(crate) version: i64,
 }
 
 impl Saga {
@@ -145,7 +134,7 @@ impl Saga {
     /// # Errors
     /// Returns [`Refused`] for a payment with the wrong amount, or for a request to cancel a completed order. The saga
     /// is then unchanged.
-    pub fn apply(&mut self, input: Input<'_>) -> Result<Vec<Step>, Refused> {
+    pub(crate) fn apply(&mut self, input: Input<'_>) -> Result<Vec<Step>, Refused> {
         match input {
             Input::Answer(event) => {
                 self.check_amount(event)?;

@@ -1,11 +1,9 @@
-//! Converts the saga's states to and from the text that the database stores.
+//! Converts the saga's states to and from the text in the columns `status`, `stock` and `payment` of `orders`.
 
 use super::saga::{OrderStatus, PaymentAnswer, StockAnswer};
 
 impl OrderStatus {
-    /// Returns the value for the column `orders.status`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Confirmed => "confirmed",
@@ -14,9 +12,7 @@ impl OrderStatus {
         }
     }
 
-    /// Parses a value of the column `orders.status`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         [Self::Pending, Self::Confirmed, Self::Cancelled, Self::Completed]
             .into_iter()
             .find(|one| one.as_str() == text)
@@ -24,9 +20,7 @@ impl OrderStatus {
 }
 
 impl StockAnswer {
-    /// Returns the value for the column `orders.stock`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Reserved => "reserved",
@@ -36,9 +30,7 @@ impl StockAnswer {
         }
     }
 
-    /// Parses a value of the column `orders.stock`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         [Self::None, Self::Reserved, Self::Rejected, Self::Committed, Self::Released]
             .into_iter()
             .find(|one| one.as_str() == text)
@@ -46,9 +38,7 @@ impl StockAnswer {
 }
 
 impl PaymentAnswer {
-    /// Returns the value for the column `orders.payment`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Authorized => "authorized",
@@ -60,9 +50,7 @@ impl PaymentAnswer {
         }
     }
 
-    /// Parses a value of the column `orders.payment`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         [
             Self::None,
             Self::Authorized,

@@ -73,7 +73,7 @@ pub(crate) async fn record_second_answer(tx: &DatabaseTransaction) -> Result<(),
 /// Returns the seconds since order-service last confirmed that events flow through the pipeline.
 pub(crate) async fn stall_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     let sql = "select extract(epoch from now() - flowing_at)::float8 from pipeline_probe";
-    db.query_one_raw(statement(sql, [])).await?.map_or(Ok(0.0), |row| row.try_get_by_index(0))
+    shop_service::query_seconds(&db, sql).await
 }
 
 /// Whether the service's outbox is paused, or no publisher has announced itself for ten seconds.

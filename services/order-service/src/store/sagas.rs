@@ -132,8 +132,7 @@ pub(crate) async fn lock_overdue(
 
 /// Returns the age in seconds of the oldest open order, or 0 if there is none.
 pub(crate) async fn oldest_open_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
-    let row = db.query_one_raw(statement(OLDEST_OPEN, [])).await?;
-    row.map_or(Ok(0.0), |row| row.try_get_by_index(0))
+    shop_service::query_seconds(&db, OLDEST_OPEN).await
 }
 
 /// Writes the states in `sagas` to table `orders`. The caller must have locked their rows.
@@ -156,7 +155,6 @@ pub(crate) async fn save(tx: &DatabaseTransaction, sagas: Vec<&Saga>) -> Result<
     tx.execute_raw(statement(SAVE, values)).traced("UPDATE", "orders").await.map(drop)
 }
 
-/// Inserts the transitions into `order_history`.
 pub(crate) async fn insert_history(tx: &DatabaseTransaction, rows: &[HistoryRow<'_>]) -> Result<(), DbErr> {
     if rows.is_empty() {
         return Ok(());

@@ -5,10 +5,7 @@ use sea_orm::DatabaseConnection;
 
 use crate::{Error, domain::Payment, store};
 
-/// Returns the current state of the payment for order `id`.
-///
-/// # Errors
-/// Returns [`Error::NoPayment`] if the order has no payment. Also returns an error if the query fails.
+/// Returns the current state of the payment for order `id`, or [`Error::NoPayment`] if it has none.
 pub async fn get_payment(db: &DatabaseConnection, id: OrderId) -> Result<Payment, Error> {
     store::payments::find(db, id).await?.ok_or(Error::NoPayment(id))
 }

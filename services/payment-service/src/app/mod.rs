@@ -10,8 +10,8 @@ mod take_call;
 pub(crate) use apply_orders::apply;
 pub use get_payment::get_payment;
 pub(crate) use rebuild::Rebuilder;
-pub(crate) use settle_call::{give_up_call, withdraw_call};
-pub use settle_call::{postpone_call, settle_calls};
+pub use settle_call::settle_calls;
+pub(crate) use settle_call::withdraw_call;
 pub use take_call::take_calls;
 
-pub use crate::store::calls::{Call, Leased, Pick};
+pub use crate::store::calls::{Call, Leased, Pick, postpone_call};

@@ -1,7 +1,5 @@
 //! Stores the result of a provider call, in a separate transaction after the call.
 
-use std::time::Duration;
-
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 use shop_service::recovery::restore::Fence;
 
@@ -15,8 +13,8 @@ use crate::{
 };
 
 /// Applies the provider's responses to several calls in one transaction. For each response, it updates the payment,
-/// stores any follow-up call, and appends the payment event to the outbox for `topic`. It ignores a response if that of
-/// another attempt at the same call was already applied.
+/// stores any follow-up call, and appends the payment event to the outbox for `topic`. It ignores a response to a call
+/// that another attempt has already settled.
 ///
 /// Returns the number of follow-up calls. Such a void or refund is needed if the order was cancelled while the previous
 /// call was in progress.
@@ -53,26 +51,6 @@ pub async fn settle_calls(
     brew_outbox::append_already_locked(&tx, events).await?;
     tx.commit().await?;
     Ok(calls.len())
-}
-
-/// Schedules a retry of `call` after `delay`. `why` is the provider's failure, or `None` if the provider has responded
-/// and the response could not be stored.
-///
-/// # Errors
-/// Returns an error if the query fails.
-pub async fn postpone_call(
-    db: &DatabaseConnection,
-    call: &Call,
-    delay: Duration,
-    why: Option<&str>,
-) -> Result<(), Error> {
-    Ok(store::calls::postpone(db, &call.idempotency_key, delay, why).await?)
-}
-
-/// Marks `call` as stuck, for an operator to resolve. Use this when the provider's response was unexpected and a retry
-/// would get the same response.
-pub(crate) async fn give_up_call(db: &DatabaseConnection, call: &Call, why: &str) -> Result<(), Error> {
-    Ok(store::calls::mark_stuck(db, &call.idempotency_key, why).await?)
 }
 
 /// Deletes the authorization call of a cancelled order. Use this after a lookup has shown that the provider has no

@@ -10,9 +10,6 @@ use crate::store::calls::{self, Leased, Orders, Pick};
 /// Leases up to `limit` due calls for at least `lease`. When a lease ends, any replica may repeat the call with the
 /// same idempotency key and body. A call whose row the database refuses to change is skipped. No call is due until the
 /// restore check has passed.
-///
-/// # Errors
-/// Returns an error if a query fails.
 pub async fn take_calls(
     db: &DatabaseConnection,
     sweep: &mut Sweep,

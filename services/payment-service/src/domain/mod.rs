@@ -2,4 +2,4 @@
 
 mod payment;
 
-pub use payment::{Impossible, Next, Operation, Outcome, Payment, Status};
+pub use payment::{Impossible, Operation, Outcome, Payment, Status};

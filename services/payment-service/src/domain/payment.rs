@@ -52,8 +52,7 @@ impl Status {
     ];
 
     /// Returns the value for the column `payments.status`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Authorizing => "authorizing",
             Self::Authorized => "authorized",
@@ -69,9 +68,7 @@ impl Status {
         }
     }
 
-    /// Parses a value of the column `payments.status`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|status| status.as_str() == text)
     }
 }
@@ -91,8 +88,7 @@ pub enum Operation {
 
 impl Operation {
     /// Returns the operation's name in the database and in the provider's API.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Authorize => "authorize",
             Self::Capture => "capture",
@@ -101,9 +97,7 @@ impl Operation {
         }
     }
 
-    /// Parses a value of the column `gateway_calls.operation`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         [Self::Authorize, Self::Capture, Self::Void, Self::Refund]
             .into_iter()
             .find(|operation| operation.as_str() == text)
@@ -121,11 +115,11 @@ pub enum Outcome {
 
 /// The effects of a payment's state transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Next {
+pub(crate) struct Next {
     /// The provider call to store in table `gateway_calls`. A background task sends it later.
-    pub call: Option<Operation>,
+    pub(crate) call: Option<Operation>,
     /// The event to append to the outbox.
-    pub event: Option<Event>,
+    pub(crate) event: Option<Event>,
 }
 
 /// An event or a provider response that is invalid for the payment.
@@ -165,13 +159,9 @@ pub struct Payment {
 
 impl Payment {
     /// Creates the payment for an order that has none yet. `order.created` creates a payment that needs an
-    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. `order.confirmed` is an
-    /// error. All other events result in `None`.
-    ///
-    /// # Errors
-    /// Returns [`Impossible::Amount`] if the order's total is not positive, and [`Impossible::NotAuthorized`] if the
-    /// event is a confirmation.
-    pub fn begin(event: &Event) -> Result<Option<(Self, Next)>, Impossible> {
+    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. Fails for
+    /// `order.confirmed`, and for a total that is not positive. All other events result in `None`.
+    pub(crate) fn begin(event: &Event) -> Result<Option<(Self, Next)>, Impossible> {
         let payment = |order_id, amount_minor, currency: &str, token: &str, status| Self {
             order_id,
             amount_minor,
@@ -199,11 +189,8 @@ impl Payment {
         }
     }
 
-    /// Applies an order event to the payment.
-    ///
-    /// # Errors
-    /// Returns [`Impossible::NotAuthorized`] if the event confirms an order whose payment is not authorized.
-    pub fn apply(&mut self, event: &Event) -> Result<Next, Impossible> {
+    /// Applies an order event. Fails if it confirms an order whose payment is not authorized.
+    pub(crate) fn apply(&mut self, event: &Event) -> Result<Next, Impossible> {
         match event {
             Event::OrderConfirmed(_) => match self.status {
                 Status::Authorized => Ok(self.call(Status::Capturing, Operation::Capture)),
@@ -283,14 +270,13 @@ impl Payment {
 
     /// Returns the pending provider operation if sending it would be pointless. The only pointless operation is the
     /// authorization of a cancelled order. That authorization would have to be voided at once.
-    #[must_use]
-    pub fn wasted(&self) -> Option<Operation> {
+    pub(crate) fn wasted(&self) -> Option<Operation> {
         (self.status == Status::Authorizing && self.cancel_requested).then_some(Operation::Authorize)
     }
 
     /// Marks the payment as cancelled. Use this after deleting its [unneeded authorization call](Self::wasted), which
     /// was never sent.
-    pub fn withdraw(&mut self) {
+    pub(crate) fn withdraw(&mut self) {
         if self.wasted().is_some() {
             self.cancel_requested = false;
             self.transition_to(Status::Cancelled);
@@ -301,7 +287,7 @@ impl Payment {
     ///
     /// # Errors
     /// Returns [`Impossible::NotUndone`] if the provider refused a void or a refund. An operator must resolve that.
-    pub fn settle(&mut self, outcome: &Outcome) -> Result<Next, Impossible> {
+    pub(crate) fn settle(&mut self, outcome: &Outcome) -> Result<Next, Impossible> {
         let (order_id, amount_minor, currency) = (self.order_id, self.amount_minor, self.currency.clone());
         let event = match (self.status, outcome) {
             (Status::Authorizing, Outcome::Done(id)) => {

@@ -9,12 +9,10 @@ use database::TracedStatement;
 use events::OrderId;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use serde_json::{Value as Json, json};
-use shop_service::statement;
+use shop_service::{parse_order_id, statement};
 use uuid::Uuid;
 
 use crate::domain::{Operation, Payment};
-
-use super::parse_id;
 
 /// A stored provider call. Every attempt sends the same idempotency key and body.
 #[derive(Debug, Clone)]
@@ -243,7 +241,7 @@ fn texts(orders: &[OrderId]) -> Value {
 }
 
 fn order_id(row: &QueryResult) -> Result<OrderId, DbErr> {
-    parse_id(&row.try_get::<String>("", "order_id")?)
+    parse_order_id(&row.try_get::<String>("", "order_id")?)
 }
 
 fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
@@ -269,8 +267,7 @@ fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
 
 /// Returns the seconds since the first attempt of the oldest pending call, or 0 if there is none.
 pub(crate) async fn oldest_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
-    let row = db.query_one_raw(statement(OLDEST, [])).await?;
-    row.map_or(Ok(0.0), |row| row.try_get_by_index(0))
+    shop_service::query_seconds(&db, OLDEST).await
 }
 
 /// Marks calls as done. Returns the keys of the calls that were still pending.
@@ -279,19 +276,20 @@ pub(crate) async fn finish(tx: &DatabaseTransaction, keys: Vec<String>) -> Resul
     rows.iter().map(|row| row.try_get("", "idempotency_key")).collect()
 }
 
-/// Schedules the call's next attempt after `delay`. `why` is the provider's failure, if it has failed.
-pub(crate) async fn postpone(
+/// Schedules the call's next attempt after `delay`. `why` is the provider's failure, or `None` if the provider has
+/// responded and the response could not be stored.
+pub async fn postpone_call(
     db: &DatabaseConnection,
-    key: &str,
+    call: &Call,
     delay: Duration,
     why: Option<&str>,
 ) -> Result<(), DbErr> {
     let delay = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
-    let values: [Value; 3] = [key.into(), delay.into(), why.map(str::to_owned).into()];
+    let values = [call.idempotency_key.as_str().into(), delay.into(), why.map(str::to_owned).into()];
     db.execute_raw(statement(POSTPONE, values)).await.map(drop)
 }
 
-/// Marks the call as stuck, for an operator to resolve.
+/// Marks the call as stuck, for an operator to resolve. Use this when a retry would get the same unexpected response.
 pub(crate) async fn mark_stuck(db: &DatabaseConnection, key: &str, why: &str) -> Result<(), DbErr> {
     db.execute_raw(statement(MARK_STUCK, [key.into(), why.into()])).await.map(drop)
 }

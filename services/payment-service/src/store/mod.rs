@@ -4,7 +4,6 @@ pub(crate) mod calls;
 pub(crate) mod payments;
 
 use database::{Migration, migration};
-use sea_orm::DbErr;
 use shop_service::recovery;
 
 /// Returns all migrations of this service's database.
@@ -18,8 +17,4 @@ pub fn migrations() -> Vec<Migration> {
     all.push(migration!("payment_service", "0003_restored_payments"));
     all.push(migration!("payment_service", "0004_find_stuck_calls"));
     all
-}
-
-fn parse_id(text: &str) -> Result<events::OrderId, DbErr> {
-    text.parse().map_err(|error: events::IdError| DbErr::Type(error.to_string()))
 }

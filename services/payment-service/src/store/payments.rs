@@ -7,11 +7,9 @@ use database::TracedStatement;
 use events::{OrderCreated, OrderId};
 use sea_orm::{DatabaseTransaction, QueryOrder, QuerySelect, entity::prelude::*};
 use serde_json::json;
-use shop_service::statement;
+use shop_service::{parse_order_id, statement};
 
 use crate::domain::{Payment, Status};
-
-use super::parse_id;
 
 #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
 #[sea_orm(table_name = "payments")]
@@ -89,7 +87,7 @@ fn row(payment: &Payment) -> Json {
 }
 
 fn payment(row: Model) -> Result<Payment, DbErr> {
-    let order_id = parse_id(&row.order_id)?;
+    let order_id = parse_order_id(&row.order_id)?;
     let unknown = || DbErr::Type(format!("{order_id} has the unknown status {}", row.status));
 
     Ok(Payment {

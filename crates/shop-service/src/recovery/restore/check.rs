@@ -1,5 +1,4 @@
-//! One run of the restore check, which compares a database with Kafka and rebuilds lost data. `mod.rs` defines the
-//! terms.
+//! One run of the restore check. `mod.rs` defines the terms.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,6 @@ use messaging::{consumer::ConsumeMode, group::Group};
 use opentelemetry::KeyValue;
 use telemetry::{catalogue, metrics};
 use tokio::{sync::watch, time::Instant};
-use tokio_util::sync::CancellationToken;
 
 use super::{Rebuild, check::Check, checkpoint::Checkpoints, store};
 use crate::recovery::{Error, Participant};
@@ -26,7 +25,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Creates a monitor. `mode` must be the mode of the service's consumer.
+    /// `mode` must be the mode of the service's consumer.
     pub(crate) fn new(service: Participant, mode: ConsumeMode) -> Self {
         Self { service, mode, has_passed: watch::Sender::new(false) }
     }
@@ -44,24 +43,20 @@ impl Monitor {
         let _open = self.has_passed.subscribe().wait_for(|passed| *passed).await.is_ok();
     }
 
-    /// Runs until `shutdown`. Failures are logged and retried, unless the Kafka client settings are invalid.
-    pub(crate) async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
+    /// Failures are logged and retried, unless the Kafka client settings are invalid.
+    pub(crate) async fn run(self, rebuild: impl Rebuild) -> Result<(), Error> {
         let group = Group::new(&self.service.kafka, &self.service.consumer.group)?;
         let (mut checkpoints, mut checkpoint_due) = (Checkpoints::default(), Instant::now());
-        let monitor = async {
-            loop {
-                match self.poll(&group, &rebuild, &mut checkpoints, &mut checkpoint_due).await {
-                    Ok(()) | Err(Error::Superseded) => {}
-                    Err(error) => tracing::warn!(
-                        error = %database::reason(&error),
-                        "cannot compare the database with Kafka; retrying"
-                    ),
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
+        loop {
+            match self.poll(&group, &rebuild, &mut checkpoints, &mut checkpoint_due).await {
+                Ok(()) | Err(Error::Superseded) => {}
+                Err(error) => tracing::warn!(
+                    error = %database::reason(&error),
+                    "cannot compare the database with Kafka; retrying"
+                ),
             }
-        };
-        shutdown.run_until_cancelled(monitor).await;
-        Ok(())
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn poll<R: Rebuild>(

@@ -1,5 +1,4 @@
-//! The queries of the restore check, which compares a database with Kafka after a restart or restore. `mod.rs` defines
-//! the terms.
+//! The queries of the restore check. `mod.rs` defines the terms.
 
 use std::collections::BTreeSet;
 
@@ -37,10 +36,7 @@ pub enum Fence {
 }
 
 impl Fence {
-    /// Begins a transaction, provided that the database has passed the restore check since its last restart or restore.
-    ///
-    /// # Errors
-    /// Returns a retryable error if the restore check has not passed. Also returns an error if a query fails.
+    /// Begins a transaction. Fails with a retryable error until the database has passed the restore check.
     pub async fn begin(self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
         let tx = db.begin().await?;
         self.check(&tx).await?;
@@ -48,9 +44,6 @@ impl Fence {
     }
 
     /// Whether [`Self::begin`] would allow a transaction.
-    ///
-    /// # Errors
-    /// Returns an error if the query fails.
     pub async fn is_open(self, db: &impl ConnectionTrait) -> Result<bool, DbErr> {
         let sql = "select 1 where coalesce(restore_check_passed(), $1)";
         Ok(!query(db, sql, [(self == Self::Optional).into()]).await?.is_empty())
@@ -67,9 +60,6 @@ impl Fence {
 
 /// Stores a finding, which is a note about something that could not be recovered. `brewctl reconcile` shows the
 /// findings to an operator.
-///
-/// # Errors
-/// Returns an error if the statement fails.
 pub async fn record_finding(tx: &DatabaseTransaction, subject: &str, finding: &str) -> Result<(), DbErr> {
     let sql = "
         insert into restore_findings (subject, finding) values ($1, left($2, 500))
@@ -123,9 +113,7 @@ pub(super) async fn save_checkpoint(
 }
 
 /// Begins the transaction for one step of the restore check. It locks the `restore_check` row, so that only one replica
-/// runs a step at a time. `incarnation` identifies what is being checked: one copy of the database during one run of
-/// the Postgres server. Returns [`Error::Superseded`] if the database has already passed this check, or has been
-/// restarted or restored again.
+/// runs a step at a time. Returns [`Error::Superseded`] if `incarnation` has passed the check, or is no longer current.
 pub(super) async fn begin_step(
     db: &DatabaseConnection,
     incarnation: &str,
