@@ -71,5 +71,10 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
             set(catalogue::CONSUMER_GAPS, &[name], sum(|status| status.gaps.len() as i64))?;
         }
     }
-    TextEncoder::new().encode_to_string(&registry.gather())
+
+    // `auth` records the expiry of the console's own certificate in the process's registry.
+    let mut families = prometheus::default_registry().gather();
+    families.retain(|family| family.name() == catalogue::CERTIFICATE_EXPIRY.name);
+    families.extend(registry.gather());
+    TextEncoder::new().encode_to_string(&families)
 }

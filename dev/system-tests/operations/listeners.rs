@@ -43,6 +43,22 @@ async fn grpc_server_serves_a_renewed_certificate_once_its_key_matches() {
 }
 
 #[tokio::test]
+async fn console_exports_the_expiry_of_its_certificate() {
+    let (shop, issuer) = (Shop::open().await, Issuer::new("key"));
+    let settings = issuer.settings();
+    let (_console, address) = shop.console(&["--development"], &borrowed(&settings)[3..]).await;
+    let ca = reqwest::Certificate::from_pem(&std::fs::read(issuer.file("cert.pem")).unwrap());
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only(ca).build().unwrap();
+
+    let page = until("the console's metrics", async || {
+        let response = client.get(format!("https://{address}/metrics")).send().await.ok()?;
+        response.error_for_status().ok()?.text().await.ok()
+    })
+    .await;
+    assert!(page.contains("brew_tls_certificate_expiry_timestamp_seconds 67090118400"), "{page}");
+}
+
+#[tokio::test]
 async fn service_and_console_are_not_ready_until_they_have_the_signing_keys() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     let (jwks, admin, settings) = (free_address(), free_address(), issuer.settings());
