@@ -1,6 +1,8 @@
 //! Tests that the console shows only health that it has observed.
 
-use testkit::{Service, TestDatabase, run_to_end, until};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use testkit::{Proxy, Service, TestDatabase, run_to_end, until};
 
 use crate::{
     console::Console,
@@ -149,4 +151,24 @@ async fn console_reports_locked_tables_without_queueing_for_their_locks() {
     migration.batch_execute("begin; lock table outbox, processed_outbox_ids").await.unwrap();
     let console = Console::start(&database.url, &testkit::kafka().brokers, &[]).await;
     assert_eq!(console.page("/").await.matches("canceling statement due to lock timeout").count(), 2);
+}
+
+#[tokio::test]
+async fn console_checks_the_schema_of_an_inbox_only_when_it_searches_for_consumers() {
+    static SCHEMA_CHECKS: AtomicUsize = AtomicUsize::new(0);
+    static SAMPLES: AtomicUsize = AtomicUsize::new(0);
+    let database = testkit::database(inbox::migrations()).await;
+    database.execute(&format!("select inbox_accept('{}', 'first')", database.name())).await;
+    let proxy = Proxy::start().await;
+    proxy.refuse(|request| {
+        let request = String::from_utf8_lossy(request);
+        SCHEMA_CHECKS.fetch_add(request.matches("as is_installed").count(), Relaxed);
+        SAMPLES.fetch_add(request.matches("select consumer from inbox_consumers union").count(), Relaxed);
+        false
+    });
+
+    let _console = Console::start(&proxy.url_for(&database.url), &testkit::kafka().brokers, &[]).await;
+    until("three samples", async || (SAMPLES.load(Relaxed) >= 3).then_some(())).await;
+    // At worst, each sample begins with a search, and the next search has begun.
+    assert!((1..=SAMPLES.load(Relaxed) + 1).contains(&SCHEMA_CHECKS.load(Relaxed)), "{SCHEMA_CHECKS:?}");
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use testkit::run_to_end;
 
 use crate::{
+    brewctl::brewctl,
     console::Console,
     shop::{BREW, PUBLISHER, program},
 };
@@ -125,4 +126,17 @@ async fn an_unreachable_database_does_not_hide_the_consumers_of_other_databases(
             && page.contains("1 more schema(s) of that database were not searched")
             && page.contains("consumers not fully checked")
     );
+}
+
+#[tokio::test]
+async fn outdated_inbox_of_a_shop_service_is_advised_that_services_migrate() {
+    let mut migrations = inbox::migrations();
+    migrations.pop();
+    let database = testkit::database(migrations).await;
+    let advice = brewctl(&database, "inbox status").await.unwrap_err();
+    assert!(advice.contains("brewctl migrate --inbox --no-outbox"), "{advice}");
+
+    database.execute("create table restore_check ()").await;
+    let advice = brewctl(&database, "inbox status").await.unwrap_err();
+    assert!(advice.contains("order-service migrate") && !advice.contains("--no-outbox"), "{advice}");
 }

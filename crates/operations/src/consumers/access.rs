@@ -5,6 +5,9 @@ use tokio_postgres::Client;
 
 use crate::{Database, Error, Result};
 
+const OUTDATED_SHOP: &str =
+    "the inbox lacks a migration; run the `migrate` command of its service, such as `order-service migrate`";
+
 const IS_RECEIVER: &str = "
     select where exists (select from inbox_consumers where consumer = $1)
               or exists (select from inbox_waiting where consumer = $1)";
@@ -13,7 +16,12 @@ const IS_RECEIVER: &str = "
 pub(crate) async fn has_inbox(client: &Client) -> Result<bool> {
     let schema = Schema::read(client).await?;
     match schema.problem() {
-        Some(problem) if schema == Schema::Outdated => Err(Error::InboxSchema(problem)),
+        Some(problem) if schema == Schema::Outdated => {
+            // `migrate --inbox` would leave a shop's other tables outdated, and skip its service's grants.
+            let is_shop = "select to_regclass('restore_check') is not null";
+            let is_shop = client.query_typed_one(is_shop, &[]).await?.try_get(0)?;
+            Err(Error::InboxSchema(if is_shop { OUTDATED_SHOP } else { problem }))
+        }
         _ => Ok(schema == Schema::Current),
     }
 }
@@ -21,18 +29,24 @@ pub(crate) async fn has_inbox(client: &Client) -> Result<bool> {
 /// Connects to `database`, and fails unless it has a current inbox.
 pub(crate) async fn open_inbox(database: &Database) -> Result<Client> {
     let client = database.open().await?;
-    match Schema::read(&client).await?.problem() {
-        Some(problem) => Err(Error::InboxSchema(problem)),
-        None => Ok(client),
+    let has_inbox = has_inbox(&client).await?;
+    match Schema::Missing.problem() {
+        Some(problem) if !has_inbox => Err(Error::InboxSchema(problem)),
+        _ => Ok(client),
     }
 }
 
 /// Whether there is an inbox in which this role may read a receiver's state. Fails if the inbox lacks a migration.
 pub(crate) async fn can_read_receiver_tables(client: &Client) -> Result<bool> {
+    Ok(has_inbox(client).await? && has_receiver_grants(client).await?)
+}
+
+/// Like [`can_read_receiver_tables`], without the check of the schema.
+pub(super) async fn has_receiver_grants(client: &Client) -> Result<bool> {
     let sql = "
         select bool_and(has_table_privilege(to_regclass(name), 'select') is true)
           from unnest(array['inbox_waiting', 'inbox_consumers', 'inbox_offsets']) name";
-    Ok(has_inbox(client).await? && client.query_typed_one(sql, &[]).await?.try_get(0)?)
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
 }
 
 /// Whether `table` exists, and this role may read it.

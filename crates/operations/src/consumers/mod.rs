@@ -6,7 +6,7 @@ pub(crate) mod decide;
 pub(crate) mod group;
 pub(crate) mod names;
 mod results;
-mod statuses;
+pub(crate) mod statuses;
 
 pub use access::open_migrated;
 pub use control::{Control, control_consumer, control_in_database, describe_pause, retire_topic};

@@ -6,8 +6,9 @@ use inbox::{
     Session,
     status::{ConsumerStatus, consumer_status},
 };
+use tokio_postgres::Client;
 
-use super::access::can_read_receiver_tables;
+use super::access::{has_inbox, has_receiver_grants};
 use crate::{Database, Pool, Result, connection::begin_search};
 
 const NAMES: &str = "
@@ -21,10 +22,17 @@ pub async fn consumer_statuses(
     database: &Database,
 ) -> Result<BTreeMap<String, ConsumerStatus>> {
     let mut client = pool.take(database).await?;
-    let mut statuses = BTreeMap::new();
+    has_inbox(&client).await?;
+    let statuses = read_statuses(&mut client).await?;
+    pool.give_back(database, client);
+    Ok(statuses)
+}
 
-    if can_read_receiver_tables(&client).await? {
-        let tx = begin_search(&mut client).await?;
+/// Like [`consumer_statuses`], for a caller that has checked the schema.
+pub(crate) async fn read_statuses(client: &mut Client) -> Result<BTreeMap<String, ConsumerStatus>> {
+    let mut statuses = BTreeMap::new();
+    if has_receiver_grants(client).await? {
+        let tx = begin_search(client).await?;
         // A status counts all waiting events, which an index only slows down.
         tx.batch_execute("set local enable_seqscan = on").await?;
         for row in tx.query_typed(NAMES, &[]).await? {
@@ -34,7 +42,5 @@ pub async fn consumer_statuses(
         }
         tx.commit().await?;
     }
-
-    pool.give_back(database, client);
     Ok(statuses)
 }

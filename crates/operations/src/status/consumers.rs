@@ -22,7 +22,7 @@ use super::{
 use crate::{
     Database, Databases, Pool, Result,
     advice::Advisor,
-    consumers::consumer_statuses,
+    consumers::{access::has_inbox, statuses::read_statuses},
     dead_letters::{Discovery, Subscription, consumed_topics, discover, topics},
     failures::FailureList,
     timed::{self, ReadError},
@@ -177,13 +177,13 @@ impl<'a> ConsumerReader<'a> {
             // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
             self.next_discovery = problems.is_empty().then_some(began + pause);
         }
-        problems.extend(self.read_statuses().await);
+        problems.extend(self.read_inboxes(databases).await);
         problems.extend(timed::within(limit, self.read_lags()).await?);
         Ok(problems)
     }
 
     /// Reads each inbox once, and returns an error for each unreadable one.
-    async fn read_statuses(&mut self) -> Vec<ReadError> {
+    async fn read_inboxes(&mut self, databases: &Databases) -> Vec<ReadError> {
         let mut inboxes = BTreeMap::new();
         for followed in self.consumers.values_mut() {
             followed.consumer.statuses.clear();
@@ -196,7 +196,7 @@ impl<'a> ConsumerReader<'a> {
         let mut problems = Vec::new();
         for inbox in inboxes.values() {
             let subject = format!("the consumers in {}", inbox.name);
-            if let Err(problem) = timed::read(&subject, self.read_inbox(inbox)).await {
+            if let Err(problem) = timed::read(&subject, self.read_inbox(databases, inbox)).await {
                 problems.push(problem);
                 self.unread = Some(inbox.clone());
             }
@@ -204,8 +204,15 @@ impl<'a> ConsumerReader<'a> {
         problems
     }
 
-    async fn read_inbox(&mut self, inbox: &Database) -> Result<()> {
-        let mut statuses = consumer_statuses(&mut self.pool, inbox).await?;
+    async fn read_inbox(&mut self, databases: &Databases, inbox: &Database) -> Result<()> {
+        let mut client = self.pool.take(inbox).await?;
+        // The discovery has checked the schemas of all other inboxes, which can be hundreds of tenants.
+        if databases.is_built_in(inbox) {
+            has_inbox(&client).await?;
+        }
+        let mut statuses = read_statuses(&mut client).await?;
+        self.pool.give_back(inbox, client);
+
         let watches = watches_in(&mut self.pool, inbox).await?;
         let client = self.pool.take(inbox).await?;
 

@@ -14,16 +14,15 @@ mod survey;
 
 use inbox::watches::{self, Watch};
 
-use crate::{Database, Pool, Result, connection::begin_search, consumers::access::has_inbox};
+use crate::{Database, Pool, Result, connection::begin_search};
 
 pub use checker::run_checker;
 pub use missing::{discard_missing, events_with_letters};
 pub use register::{EmptyInbox, register_watch};
 
-/// Returns the watches of `database`.
+/// Returns the watches of `database`. The caller must have checked the schema.
 pub async fn watches_in(pool: &mut Pool, database: &Database) -> Result<Vec<Watch>> {
     let mut client = pool.take(database).await?;
-    has_inbox(&client).await?;
     let tx = begin_search(&mut client).await?;
     let found = watches::all(tx.client()).await?;
     tx.commit().await?;
