@@ -1,8 +1,9 @@
-//! The start-up check that keeps a service from running on a database that lacks one of its migrations.
+//! The start-up check that keeps a service from running on a database that lacks a migration or a grant.
 
 use std::{convert::Infallible, time::Duration};
 
 use database::Migration;
+use inbox::offsets::can_store_offsets;
 use runtime::Health;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use crate::{recovery, statement};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const HEALTH_PART: &str = "schema";
 
-/// The database lacks migrations.
+/// Why the service cannot run on its database yet.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(crate) enum Outdated {
     #[error("the database must be upgraded with `{program} migrate`; missing migrations: {}", .missing.join(", "))]
@@ -21,6 +22,12 @@ pub(crate) enum Outdated {
     /// `migrate` is the wrong step, because the database still has tables that are newer than its data.
     #[error("{}", recovery::Error::PartialRestore)]
     PartialRestore,
+    /// The consumer would wait for this grant, and only log it.
+    #[error(
+        "this role needs SELECT, INSERT and UPDATE on inbox_offsets; grant them, or run \
+         `{program} migrate --service-role ROLE --outbox-role ROLE`"
+    )]
+    NoOffsetsGrant { program: &'static str },
 }
 
 /// The latest result of the check, which is `None` until the database has answered. Clones share it.
@@ -65,7 +72,7 @@ impl Schema {
         Ok(())
     }
 
-    /// Fails if the database is known to lack a migration.
+    /// Fails if the check has found a problem.
     pub(crate) fn verdict(&self) -> Result<(), Outdated> {
         self.0.borrow().clone().unwrap_or(Ok(()))
     }
@@ -77,7 +84,7 @@ impl Schema {
         self.verdict()
     }
 
-    /// Waits until the database has all migrations.
+    /// Waits until the check has passed.
     pub(crate) async fn until_current(&self) {
         let _open = self.0.subscribe().wait_for(|result| *result == Some(Ok(()))).await.is_ok();
     }
@@ -96,5 +103,8 @@ async fn inspect(
     if has_restore_check && recovery::migrations().iter().all(|one| missing.contains(&one.name)) {
         return Ok(Some(Outdated::PartialRestore));
     }
-    Ok((!missing.is_empty()).then_some(Outdated::NotMigrated { program, missing }))
+    if !missing.is_empty() {
+        return Ok(Some(Outdated::NotMigrated { program, missing }));
+    }
+    Ok((!can_store_offsets(db).await?).then_some(Outdated::NoOffsetsGrant { program }))
 }

@@ -168,6 +168,35 @@ async fn service_that_starts_after_a_partial_restore_asks_for_an_empty_database(
     observer.until_logged(&["restore it into an empty one"]).await;
 }
 
+#[tokio::test]
+async fn service_is_not_ready_until_its_role_may_store_offsets() {
+    let inventory = Inventory::new().await;
+    let role = inventory.database.name();
+    let setup = format!(
+        "create role {role} login password 'p';
+         grant all on all tables in schema public to {role};
+         grant all on all sequences in schema public to {role};
+         grant all on all functions in schema public to {role};
+         revoke update on inbox_offsets from {role}"
+    );
+    inventory.database.execute(&setup).await;
+    let url = format!("{}?user={role}&password=p", inventory.database.url);
+    let brokers = testkit::kafka().brokers;
+    let settings = [
+        ("BREW__DATABASE__URL", url.as_str()),
+        ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__CONSUMER__GROUP", &inventory.topic),
+        ("BREW__CONSUMER__TOPICS", &inventory.topic),
+    ];
+    let observer = Observer::new().await;
+    let _service = observer.start(PROGRAM, &[], &settings);
+    observer.until_served("/readyz", "UPDATE on inbox_offsets").await;
+
+    inventory.database.execute(&format!("grant update on inbox_offsets to {role}")).await;
+    observer.until_served("/readyz", "200 OK").await;
+}
+
 /// Covers a misspelt setting, a value that is out of range, and an unknown value of `BREW_FAULT_INJECTION`.
 #[tokio::test]
 async fn service_refuses_to_start_with_an_invalid_configuration() {
