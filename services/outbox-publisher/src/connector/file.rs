@@ -61,6 +61,9 @@ fn from_json(json: &Json) -> Result<BTreeMap<String, String>, String> {
     if let Some(code) = json["error_code"].as_u64() {
         return Err(wrong_format(&format!("is Kafka Connect's error response {code}")));
     }
+    if json.as_object().is_some_and(|all| all.values().any(is_listed_connector)) {
+        return Err(wrong_format("is a list of connectors, as /connectors?expand=info returns it"));
+    }
 
     let connector = json.get("spec").unwrap_or(json);
     let config =
@@ -71,6 +74,11 @@ fn from_json(json: &Json) -> Result<BTreeMap<String, String>, String> {
     Ok(options
         .chain(connector.get("class").map(|class| ("connector.class".to_owned(), text(class))))
         .collect())
+}
+
+/// Kafka Connect's expanded list has one such object under the name of each connector.
+fn is_listed_connector(entry: &Json) -> bool {
+    entry["info"]["config"].is_object() || entry["status"]["connector"].is_object()
 }
 
 /// Like Java, the parser reads the bytes as Latin-1. It follows a byte order mark by itself.
@@ -147,6 +155,9 @@ mod tests {
             ("curl -d '{\"database.password\": \"hunter2\"}' connect", "not the configuration"),
             (r#"["shop"]"#, "not the configuration"),
             (r#"{"a": {"info": {}}, "b": {"info": {}}}"#, "not the configuration"),
+            (r#"{"shop": {"info": {"config": {"database.password": "hunter2"}}}}"#, "expand=info"),
+            (r#"{"transforms": {"info": {"config": {}}}, "b": {"info": {"config": {}}}}"#, "expand=info"),
+            (r#"{"shop": {"status": {"connector": {"state": "RUNNING"}}}}"#, "a list of connectors"),
             ("kind: Secret", "0 KafkaConnector"),
             ("<html>hunter2</html>", "not the configuration"),
             ("{\0}\0", "UTF-16"),
