@@ -1,4 +1,4 @@
--- The limits are those of the alerts SlotKeepsLog and NotifyQueueIsFilling.
+-- The alerts SlotKeepsLog and NotifyQueueIsFilling have the same limits.
 select (select format('the %s replication slot %s retains %s MB of WAL; see SlotKeepsLog in the runbook',
                       case when active then 'active' else 'inactive' end, slot_name, round(bytes / 1e6))
           from pg_replication_slots, pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) bytes

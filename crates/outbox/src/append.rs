@@ -80,9 +80,6 @@ pub struct Appended {
 }
 
 /// Does the work of [`append_already_locked`], and lets the caller add attributes to the events' spans.
-///
-/// # Errors
-/// Returns the same errors as [`append_already_locked`].
 pub async fn append_with_spans(tx: &DatabaseTransaction, events: Vec<NewEvent>) -> Result<Appended, Error> {
     if events.is_empty() {
         return Ok(Appended::default());

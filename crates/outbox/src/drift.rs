@@ -1,4 +1,4 @@
-//! Compares an outbox, its inbox and its bridges with what Brew would install. A difference is called **drift**.
+//! Compares an outbox, its inbox and its bridges with their expected definitions. A difference is **drift**.
 //! `migrate` runs the same comparison to decide what to repair.
 
 use std::{fmt, time::Duration};
@@ -16,7 +16,7 @@ use crate::{
     maintenance::COLUMNS,
 };
 
-/// One difference between the database and what Brew would install.
+/// One difference from the expected definitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drift {
     /// The part that the object belongs to.
@@ -85,11 +85,9 @@ pub async fn drift(client: &Client) -> Result<Vec<Drift>, Error> {
     }
     for bridge in bridges(client).await? {
         let object = format!("the bridge of {}", bridge.table);
-        found.extend(
-            bridge
-                .problem
-                .map(|problem| Drift::new(Part::Bridge, object, format!("is broken: {problem}"), bridge.fix)),
-        );
+        if let Some(problem) = bridge.problem {
+            found.push(Drift::new(Part::Bridge, object, format!("is broken: {problem}"), bridge.fix));
+        }
     }
     Ok(found)
 }
@@ -112,12 +110,8 @@ async fn stranded_rows(client: &Client) -> Result<Vec<Drift>, Error> {
                  update {schema}.outbox_bound set low = 0, life = life + 1; \
                  update {schema}.outbox_shard set epoch = epoch + 1;"
             );
-            found.push(Drift::new(
-                Part::Outbox,
-                format!("partition {table}"),
-                "was detached with unpublished rows",
-                fix,
-            ));
+            let change = "was detached with unpublished rows";
+            found.push(Drift::new(Part::Outbox, format!("partition {table}"), change, fix));
         }
     }
     Ok(found)
@@ -127,12 +121,8 @@ impl Expected {
     /// Compares the objects that the `applied` migrations create.
     pub(crate) async fn compare(&self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
         let parameters = [(&self.file as _, Type::TEXT), (&applied as _, Type::TEXT_ARRAY)];
-        client
-            .query_typed(&compare_sql(), &parameters)
-            .await?
-            .iter()
-            .map(|row| self.drift_from(row))
-            .collect()
+        let rows = client.query_typed(&compare_sql(), &parameters).await?;
+        rows.iter().map(|row| self.drift_from(row)).collect()
     }
 
     fn drift_from(&self, row: &Row) -> Result<Drift, Error> {
@@ -151,12 +141,8 @@ impl Expected {
         // A history without the first migration is lost or unreadable, and shows nothing.
         let migrations = self.migrations();
         if let Some(position @ 1..) = migrations.iter().position(|name| !applied.contains(name)) {
-            found.push(Drift::new(
-                self.part,
-                format!("migration {}", migrations[position]),
-                "is not applied",
-                self.fix,
-            ));
+            let object = format!("migration {}", migrations[position]);
+            found.push(Drift::new(self.part, object, "is not applied", self.fix));
         }
         Ok(found)
     }

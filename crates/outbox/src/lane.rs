@@ -132,10 +132,6 @@ impl Session {
 
     /// Marks the rows of each progress record in `records` as published. Stores `offset` as the Kafka offset of the
     /// next progress record to read for the lane.
-    ///
-    /// # Errors
-    /// Returns an error if a statement fails. The session must then be dropped. The call can be repeated on a new
-    /// session.
     pub async fn mark_progress(
         &mut self,
         lane: i16,
@@ -161,9 +157,6 @@ impl Session {
 impl Claim<'_> {
     /// Builds the progress record for the rows at `positions` in [`Self::rows`]. Returns `None` if `positions` is
     /// empty.
-    ///
-    /// # Errors
-    /// Returns an error if the table does not match this crate's migrations.
     pub fn progress(&self, positions: &[usize]) -> Result<Option<Progress>, Error> {
         let created = || self.rows_at(positions).map(|row| to_micros(row.key.created_at));
         let ids = self.rows_at(positions).map(|row| row.key.id).collect();

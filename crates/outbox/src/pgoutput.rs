@@ -63,7 +63,7 @@ impl Relation {
     }
 }
 
-/// Looks up the table of an Insert message by its relation id.
+/// Returns the entry of `tables` for an Insert message's relation id.
 pub(crate) fn table_of<'t, T>(data: &Bytes, tables: &'t HashMap<u32, T>) -> Result<&'t T, Error> {
     relation_id(data).and_then(|id| tables.get(&id)).ok_or(Error::Decode("an insert into an unknown table"))
 }
@@ -73,8 +73,8 @@ pub(crate) fn relation_id(data: &Bytes) -> Option<u32> {
     data.get(1..5)?.try_into().ok().map(u32::from_be_bytes)
 }
 
-/// Returns the byte range of each value in an Insert message. A null value has no range. `format` is the one that
-/// the connection has requested.
+/// Returns the byte range of each value in an Insert message. A null value has no range. `format` must be the format
+/// that the connection has requested.
 pub(crate) fn value_ranges(data: &Bytes, count: usize, format: u8) -> Option<Vec<Option<Range<usize>>>> {
     let mut rest = data.get(5..)?;
     if rest.try_get_u8().ok()? != b'N' || usize::from(rest.try_get_u16().ok()?) != count {

@@ -71,9 +71,6 @@ pub struct Session {
 
 impl Session {
     /// Connects and prepares the statements.
-    ///
-    /// # Errors
-    /// Returns an error if the URL is invalid, the server is unreachable, or the outbox has not been migrated.
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         Self::prepare(connect_for_relay(options).await?, options, false).await
     }

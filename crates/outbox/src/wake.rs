@@ -51,9 +51,6 @@ pub async fn notify(
 
 /// Opens a connection, runs `LISTEN`, and calls [`Wake::wake`] for each notification until the connection closes. Also
 /// wakes the subscribers once right after `LISTEN`, because any earlier notifications were missed.
-///
-/// # Errors
-/// Returns an error if the connection fails.
 pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> {
     let notified = wake.clone();
     let (client, receive) =

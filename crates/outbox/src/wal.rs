@@ -11,7 +11,7 @@ use pgwire_replication::{ReplicationClient, ReplicationConfig, ReplicationEvent}
 use time::OffsetDateTime;
 use tokio_postgres::{Client, config::Host};
 
-use crate::{Error, SessionOptions, pgoutput::POSTGRES_EPOCH, tls};
+use crate::{Error, SessionOptions, connection::within, pgoutput::POSTGRES_EPOCH, tls};
 use queue::Queue;
 
 const APPLICATION_NAME: &str = "brew-relay-stream";
@@ -130,8 +130,7 @@ impl<D: Decoder + Default> WalReader<D> {
                 client.wait_started().await?;
                 Ok(Self::new(client, sender))
             };
-            let timed_out = |_| Err(Error::Silent(options.connect_timeout));
-            match tokio::time::timeout(options.connect_timeout, connect).await.unwrap_or_else(timed_out) {
+            match within(options.connect_timeout, connect).await {
                 Err(error) if has_next_server => {
                     tracing::debug!(%error, "failed to start replication; trying the next server")
                 }

@@ -9,6 +9,7 @@ use outbox::{
     drift::{Drift, drift, drift_interval},
 };
 use telemetry::{catalogue, metrics};
+use tokio_postgres::Client;
 
 use crate::Setup;
 
@@ -24,7 +25,7 @@ pub(crate) async fn watch(setup: &Setup) -> Infallible {
     let mut known = Vec::new();
     loop {
         tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
-        match Box::pin(problems(setup)).await {
+        match Box::pin(setup.with_client(async |client| problems(setup, client).await)).await {
             Ok(found) => {
                 for problem in found.drift.iter().filter(|problem| !known.contains(*problem)) {
                     tracing::error!(source, fix = problem.fix, "schema drift: {problem}");
@@ -40,13 +41,11 @@ pub(crate) async fn watch(setup: &Setup) -> Infallible {
     }
 }
 
-async fn problems(setup: &Setup) -> Result<Found, outbox::Error> {
-    let borrowed = setup.database.checks.client(&setup.direct_session()).await?;
-    let mut found = Found { drift: drift(&borrowed.client).await?, gaps: 0 };
+async fn problems(setup: &Setup, client: &Client) -> Result<Found, outbox::Error> {
+    let mut found = Found { drift: drift(client).await?, gaps: 0 };
     if setup.connector.is_some() {
-        found.gaps = connector::status(&borrowed.client).await?.map_or(0, |stream| stream.gaps.len());
+        found.gaps = connector::status(client).await?.map_or(0, |stream| stream.gaps.len());
     }
-    borrowed.give_back();
 
     found.drift.retain(|drift| !drift.is_harmless);
     Ok(found)

@@ -4,8 +4,12 @@
 use std::time::Duration;
 
 use database::Decider;
-use outbox::cdc::Mode as PublishMode;
+use outbox::{
+    cdc::{Mode as PublishMode, is_streaming, set_mode, stays_polling},
+    install::{check_fixed_rows, require_current},
+};
 use telemetry::Repeats;
+use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -48,15 +52,10 @@ pub(crate) async fn run_outbox(setup: Setup, shutdown: CancellationToken) -> Res
 
 /// Waits until `migrate` has applied this version's migrations. The relay is not ready meanwhile, and names the cause.
 async fn await_current_schema(setup: &Setup, tracker: &mut Tracker<'_>) -> Result<(), Error> {
-    let session = setup.direct_session();
-    loop {
-        let check = async {
-            let borrowed = setup.database.checks.client(&session).await?;
-            outbox::install::require_current(&borrowed.client).await.map(|()| borrowed.give_back())
-        };
-        let Err(error) = check.await else { return Ok(()) };
+    while let Err(error) = setup.with_client(async |client| require_current(client).await).await {
         tokio::time::sleep(retry_delay(setup, tracker, error)?).await;
     }
+    Ok(())
 }
 
 /// Reports `error`, and returns the delay before the next attempt. A drain fails instead of waiting for an operator.
@@ -130,21 +129,22 @@ async fn prepare_mode(
     setup: &Setup,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
-    let session = setup.direct_session();
-    let borrowed = setup.database.checks.client(&session).await?;
-    outbox::install::check_fixed_rows(&borrowed.client).await?;
-    if outbox::connector::is_spill(&borrowed.client).await? {
-        let rule = "be published with its connector's file (--debezium, or sources.NAME.debezium)";
-        return Err(outbox::Error::Invalid { field: "this outbox", rule });
-    }
-    borrowed.give_back();
+    setup.with_client(async |client| check_outbox(client).await).await?;
     if setup.mode == Mode::UntilDrained {
         apply_mode_setting(setup, setting_applied).await?;
     }
-    let borrowed = setup.database.checks.client(&session).await?;
-    let is_polling = outbox::cdc::is_polling(&borrowed.client).await?;
-    borrowed.give_back();
+    let is_polling = setup.with_client(async |client| outbox::cdc::is_polling(client).await).await?;
     if is_polling { Ok(Some(PublishMode::Polling)) } else { cdc::effective_mode(setup).await }
+}
+
+/// Fails if the outbox is damaged, or belongs to a connector.
+async fn check_outbox(client: &Client) -> Result<(), outbox::Error> {
+    check_fixed_rows(client).await?;
+    if outbox::connector::is_spill(client).await? {
+        let rule = "be published with its connector's file (--debezium, or sources.NAME.debezium)";
+        return Err(outbox::Error::Invalid { field: "this outbox", rule });
+    }
+    Ok(())
 }
 
 /// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.
@@ -159,11 +159,9 @@ async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result
         // First check that this role can read the WAL. If it cannot, the switch would stop the other replicas from
         // polling, and no replica would publish.
         outbox::cdc::check_stream(&client).await?.usable()?;
-        outbox::cdc::set_mode(&mut client, mode, decider).await?;
+        set_mode(&mut client, mode, decider).await?;
     } else {
-        let mut borrowed = setup.database.checks.client(&session).await?;
-        outbox::cdc::set_mode(&mut borrowed.client, mode, decider).await?;
-        borrowed.give_back();
+        setup.with_client(async |client| set_mode(client, mode, decider).await).await?;
     }
     *setting_applied = true;
     Ok(())
@@ -219,7 +217,6 @@ async fn run_mode(
 /// Waits until the stored publish mode differs from `mode`. In polling mode, this also returns if some shards are still
 /// reserved for the CDC leader, which happens when that leader dies during a switch.
 async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bool) {
-    let session = setup.direct_session();
     let errors = Repeats::default();
     loop {
         // Switch to the configured publish mode here, while the relay is already publishing. A switch to CDC creates a
@@ -239,28 +236,20 @@ async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bo
             }
         }
         tokio::time::sleep(setup.round_wait(MODE_INTERVAL)).await;
-        let changed = async {
-            let borrowed = setup.database.checks.client(&session).await?;
+        let changed = setup.with_client(async |client| {
             // One query answers the usual case.
-            if mode == PublishMode::Polling && outbox::cdc::stays_polling(&borrowed.client).await? {
-                borrowed.give_back();
+            if mode == PublishMode::Polling && stays_polling(client).await? {
                 return Ok(false);
             }
-            let orphaned =
-                mode == PublishMode::Polling && outbox::cdc::is_streaming(&borrowed.client).await?;
-            let changed = orphaned || outbox::cdc::effective_mode(&borrowed.client).await?.0 != mode;
-            borrowed.give_back();
-            Ok::<_, outbox::Error>(changed)
-        };
+            let orphaned = mode == PublishMode::Polling && is_streaming(client).await?;
+            Ok(orphaned || outbox::cdc::effective_mode(client).await?.0 != mode)
+        });
         match changed.await {
             Ok(true) => return,
             Ok(false) => {}
             Err(error) => {
-                tracing::debug!(
-                    source = setup.source.name,
-                    error = telemetry::chain(&error),
-                    "failed to query publish mode"
-                );
+                let error = telemetry::chain(&error);
+                tracing::debug!(source = setup.source.name, error, "failed to query publish mode");
             }
         }
     }

@@ -66,16 +66,13 @@ fn stale_after() -> Duration {
 /// After each successful update, sends the time of the next one to `next_update`.
 async fn update_gauges(setup: &Setup, next_update: &watch::Sender<Instant>) -> Infallible {
     let Setup { source, health, .. } = setup;
-    let session = setup.options.direct_session(source);
     let [schema_part, topics_part, _] = health_parts(setup);
     let mut kafka_problem = setup.kafka_problem.subscribe();
     let mut previous_duration = Duration::ZERO;
     loop {
         let mut borrowed_at = None;
-        let found = async {
-            let mut borrowed = setup.database.checks.client(&session).await?;
+        let found = setup.with_client(async |client| {
             borrowed_at = Some(Instant::now());
-            let client = &mut borrowed.client;
             match outbox::install::check_fixed_rows(client).await {
                 Ok(()) => health.ready(&schema_part),
                 Err(outbox::Error::Session(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
@@ -98,16 +95,9 @@ async fn update_gauges(setup: &Setup, next_update: &watch::Sender<Instant>) -> I
             let (found, queue_usage) =
                 (outbox::admin::gauges(client).await?, outbox::wake::notify_queue_usage(client).await?);
             let stream_lag = check_stream(setup, client).await?;
-            borrowed.give_back();
-            let (pending, parked) = (found.pending as f64, found.parked as f64);
-            Ok::<_, outbox::Error>([
-                pending,
-                found.oldest_pending_age_s.max(stream_lag),
-                parked,
-                found.slot_lag_bytes,
-                queue_usage,
-            ])
-        };
+            let oldest = found.oldest_pending_age_s.max(stream_lag);
+            Ok([found.pending as f64, oldest, found.parked as f64, found.slot_lag_bytes, queue_usage])
+        });
         let found = found.await;
         let is_updated = found.is_ok();
         let duration = match found {

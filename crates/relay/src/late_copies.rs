@@ -166,19 +166,15 @@ async fn possibly_compacted(setup: &Setup, topics: &BTreeSet<String>) -> Vec<Str
 /// Returns the suspects for the next round. Some remain only if another replica is the CDC leader, whose stream can
 /// overtake a republished row.
 async fn finish_once(setup: &Setup, suspects: &[i64], compacted: &[String]) -> Result<Vec<i64>, TurnError> {
-    let session = setup.direct_session();
-    let mut borrowed = setup.database.maintenance.client(&session).await?;
-    let is_stored = store_repair(&mut borrowed.client, suspects, compacted, DECIDER).await?;
-    borrowed.give_back();
-    if is_stored { Ok(Vec::new()) } else { repair_once(setup, suspects).await }
+    let store = setup
+        .with_maintenance_client(async |client| store_repair(client, suspects, compacted, DECIDER).await);
+    if store.await? { Ok(Vec::new()) } else { repair_once(setup, suspects).await }
 }
 
 /// Returns the suspects for the next round.
 async fn repair_once(setup: &Setup, suspects: &[i64]) -> Result<Vec<i64>, TurnError> {
-    let session = setup.direct_session();
-    let borrowed = setup.database.maintenance.client(&session).await?;
-    let RowTopics { topics, highest_id } = topics_of(&borrowed.client, suspects).await?;
-    borrowed.give_back();
+    let RowTopics { topics, highest_id } =
+        setup.with_maintenance_client(async |client| topics_of(client, suspects).await).await?;
     let mut compacted = Vec::new();
     for topic in topics {
         match messaging::admin::is_compacted(&setup.kafka, &topic, setup.options.connect_timeout()).await {
@@ -194,15 +190,21 @@ async fn repair_once(setup: &Setup, suspects: &[i64]) -> Result<Vec<i64>, TurnEr
 
     // A row above `highest_id` is sent after the suspects, so a busy key repairs itself during this wait.
     sleep(SETTLE_WAIT).await;
-    let mut borrowed = setup.database.maintenance.client(&session).await?;
-    let mut keys = newest_of_keys(&borrowed.client, suspects, &compacted).await?;
-    keys.retain(|newest| newest.id <= highest_id && !(newest.is_published && newest.id == newest.first_id));
-    let ids: Vec<i64> = keys.iter().filter(|newest| newest.is_published).map(|newest| newest.id).collect();
-    if !ids.is_empty() {
-        tracing::warn!(source = setup.source.name, rows = ids.len(), "republishing, because {}", DECIDER.why);
-        let selection = Selection { ids: Some(ids), ..Selection::default() };
-        outbox::admin::republish(&mut borrowed.client, &selection, DECIDER, false).await?;
-    }
-    borrowed.give_back();
+    let republish = setup.with_maintenance_client(async |client| {
+        let mut keys = newest_of_keys(client, suspects, &compacted).await?;
+        keys.retain(|newest| {
+            newest.id <= highest_id && !(newest.is_published && newest.id == newest.first_id)
+        });
+        let ids: Vec<i64> =
+            keys.iter().filter(|newest| newest.is_published).map(|newest| newest.id).collect();
+        if !ids.is_empty() {
+            let source = &setup.source.name;
+            tracing::warn!(source, rows = ids.len(), "republishing, because {}", DECIDER.why);
+            let selection = Selection { ids: Some(ids), ..Selection::default() };
+            outbox::admin::republish(client, &selection, DECIDER, false).await?;
+        }
+        Ok(keys)
+    });
+    let keys = republish.await?;
     Ok(keys.iter().map(|newest| if newest.is_published { newest.id } else { newest.first_id }).collect())
 }

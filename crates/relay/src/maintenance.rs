@@ -6,34 +6,33 @@
 use std::{convert::Infallible, time::Duration};
 
 use outbox::{
-    SessionOptions,
     connection::{allow_silence, limit_silence},
     maintenance::{MaintenanceReport, maintain_partitions},
 };
 use tokio::sync::Notify;
+use tokio_postgres::Client;
 
-use crate::{Setup, overdue::Monitor};
+use crate::{Setup, overdue};
 
 /// Maintains one outbox's partitions. The first run is delayed, so that the outboxes of a database do not all start at
 /// the same time (see the slow round in `shared/mod.rs`).
 pub(crate) async fn run(setup: &Setup) -> Infallible {
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
 
-    let session = setup.direct_session();
     let has_run = Notify::new();
-    let monitor = Monitor::new(&setup.source.name, setup.upkeep.for_outbox().retention);
     tokio::select! {
-        never = run_periodically(setup, &session, &has_run) => never,
+        never = run_periodically(setup, &has_run) => never,
         // The result is checked on another connection, because a run can be stuck.
-        never = monitor.watch(&setup.database.checks, &session, &has_run) => never,
+        never = overdue::watch(setup, &has_run) => never,
     }
 }
 
-async fn run_periodically(setup: &Setup, session: &SessionOptions, has_run: &Notify) -> Infallible {
+async fn run_periodically(setup: &Setup, has_run: &Notify) -> Infallible {
     let source = &setup.source.name;
     let every_ms = setup.upkeep.every_ms;
     loop {
-        let wait = match Box::pin(run_once(setup, session)).await {
+        let run = setup.with_maintenance_client(async |client| run_once(setup, client).await);
+        let wait = match Box::pin(run).await {
             Ok(report) => {
                 log_report(source, &report);
                 if report.left.is_empty() { every_ms } else { every_ms.min(30_000) }
@@ -52,13 +51,10 @@ async fn run_periodically(setup: &Setup, session: &SessionOptions, has_run: &Not
     }
 }
 
-async fn run_once(setup: &Setup, session: &SessionOptions) -> Result<MaintenanceReport, outbox::Error> {
-    let mut borrowed = setup.database.maintenance.client(session).await?;
-    limit_silence(&borrowed.client, session.idle_in_transaction_timeout).await?;
-    let report = maintain_partitions(&mut borrowed.client, setup.upkeep.for_outbox()).await?;
-
-    allow_silence(&borrowed.client).await?;
-    borrowed.give_back();
+async fn run_once(setup: &Setup, client: &mut Client) -> Result<MaintenanceReport, outbox::Error> {
+    limit_silence(client, Duration::from_millis(setup.options.idle_in_transaction_timeout_ms)).await?;
+    let report = maintain_partitions(client, setup.upkeep.for_outbox()).await?;
+    allow_silence(client).await?;
     Ok(report)
 }
 

@@ -80,9 +80,6 @@ impl Options {
     /// `idle_in_transaction_timeout_ms` must exceed the longest send, `send_deadline_cap_ms`. Otherwise Postgres would
     /// release the shards during a batch. The idle timeout must also be below `keepalive_ms`, so that Postgres ends a
     /// frozen publisher's transaction before TCP keepalive drops the connection.
-    ///
-    /// # Errors
-    /// Returns an error that lists every violated rule and names the settings involved.
     pub fn validate(&self) -> Result<(), Error> {
         let rules = [
             (self.batch_size >= 1 && self.batch_size <= 50_000, "batch_size must be 1 to 50000"),
@@ -108,9 +105,6 @@ impl Options {
     }
 
     /// Checks that a batch can finish within the shutdown grace period, `drain_grace_ms`.
-    ///
-    /// # Errors
-    /// Returns an error unless `send_deadline_ms` is less than `drain_grace_ms`.
     pub fn validate_drain(&self, drain_grace_ms: u64) -> Result<(), Error> {
         check_rules(&[(
             self.send_deadline_ms < drain_grace_ms,
@@ -147,7 +141,9 @@ impl Options {
         Duration::from_millis(self.send_deadline_cap_ms + MARGIN_MS)
     }
 
-    pub(crate) fn connect_timeout(&self) -> Duration {
+    /// `connect_timeout_ms` as a `Duration`.
+    #[must_use]
+    pub fn connect_timeout(&self) -> Duration {
         Duration::from_millis(self.connect_timeout_ms)
     }
 }

@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
-use outbox::{
-    SessionOptions,
-    maintenance::{Overdue, overdue_partitions, store_overdue},
-};
+use outbox::maintenance::{Overdue, overdue_partitions, store_overdue};
 use telemetry::{catalogue, metrics};
 use tokio::{
     sync::Notify,
@@ -14,16 +11,27 @@ use tokio::{
 };
 use tokio_postgres::Client;
 
-use crate::shared::Pool;
+use crate::Setup;
 
 /// The longest time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// After this time, overdue work is a problem whatever its cause. The alert `PartitionsAreOverdue` has the same limit.
 const GRACE: Duration = Duration::from_secs(1800);
 
-pub(crate) struct Monitor<'a> {
-    source: &'a str,
-    retention: Option<Duration>,
+/// Checks after each run of maintenance, and also if no run ends.
+pub(crate) async fn watch(setup: &Setup, has_run: &Notify) -> Infallible {
+    let mut monitor = Monitor { setup, overdue_since: None, counts: BTreeMap::new() };
+    loop {
+        let _elapsed = timeout(CHECK_INTERVAL, has_run.notified()).await;
+        if let Err(error) = Box::pin(setup.with_client(async |client| monitor.check(client).await)).await {
+            let error = telemetry::chain(&error);
+            tracing::warn!(source = setup.source.name, error, "failed to check for overdue partitions");
+        }
+    }
+}
+
+struct Monitor<'a> {
+    setup: &'a Setup,
     overdue_since: Option<Instant>,
     /// The series that have ever had a value. Others do not exist, because a database can have thousands of outboxes.
     counts: BTreeMap<Labels, u32>,
@@ -35,30 +43,9 @@ struct Labels {
     cause: &'static str,
 }
 
-impl<'a> Monitor<'a> {
-    pub(crate) fn new(source: &'a str, retention: Option<Duration>) -> Self {
-        Self { source, retention, overdue_since: None, counts: BTreeMap::new() }
-    }
-
-    /// Checks after each run of maintenance, and also if no run ends.
-    pub(crate) async fn watch(
-        mut self,
-        pool: &Pool<Client>,
-        session: &SessionOptions,
-        has_run: &Notify,
-    ) -> Infallible {
-        loop {
-            let _elapsed = timeout(CHECK_INTERVAL, has_run.notified()).await;
-            if let Err(error) = Box::pin(self.check(pool, session)).await {
-                let error = telemetry::chain(&error);
-                tracing::warn!(source = self.source, error, "failed to check for overdue partitions");
-            }
-        }
-    }
-
-    async fn check(&mut self, pool: &Pool<Client>, session: &SessionOptions) -> Result<(), outbox::Error> {
-        let borrowed = pool.client(session).await?;
-        let mut overdue = overdue_partitions(&borrowed.client, self.retention).await?;
+impl Monitor<'_> {
+    async fn check(&mut self, client: &Client) -> Result<(), outbox::Error> {
+        let mut overdue = overdue_partitions(client, self.setup.upkeep.for_outbox().retention).await?;
         self.record(&overdue);
 
         self.overdue_since = (!overdue.is_empty()).then(|| self.overdue_since.unwrap_or_else(Instant::now));
@@ -68,10 +55,7 @@ impl<'a> Monitor<'a> {
         overdue.sort_by_key(Labels::of);
         overdue.dedup_by_key(|partition| Labels::of(partition));
         let findings: Vec<_> = overdue.iter().map(|partition| partition.finding(has_lasted)).collect();
-        store_overdue(&borrowed.client, &findings).await?;
-
-        borrowed.give_back();
-        Ok(())
+        store_overdue(client, &findings).await
     }
 
     fn record(&mut self, overdue: &[Overdue]) {
@@ -82,7 +66,7 @@ impl<'a> Monitor<'a> {
 
         for (Labels { work, cause }, count) in &self.counts {
             let labels = [
-                KeyValue::new("source", self.source.to_owned()),
+                KeyValue::new("source", self.setup.source.name.clone()),
                 KeyValue::new("work", *work),
                 KeyValue::new("cause", *cause),
             ];

@@ -6,9 +6,6 @@ use std::time::Duration;
 use messaging::{Error, KafkaOptions};
 
 /// Checks once that a broker is reachable, and that the topics have their declared partition counts.
-///
-/// # Errors
-/// Returns an error if no broker responds within `timeout`, or if a partition count differs from the declared one.
 pub async fn probe_kafka(kafka: &KafkaOptions, timeout: Duration) -> Result<(), Error> {
     let found = messaging::admin::topics(kafka, timeout).await?;
     check(kafka, |topic| found.get(topic).copied())

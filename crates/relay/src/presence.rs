@@ -23,23 +23,18 @@ pub(crate) async fn registered<T>(setup: &Setup, work: impl Future<Output = T>) 
         result = work => result,
         never = announce(setup, id) => match never {},
     };
-    let withdraw = async {
-        let borrowed = setup.database.checks.client(&setup.direct_session()).await?;
-        withdraw_replica(&borrowed.client, id).await.map(|()| borrowed.give_back())
-    };
+    let withdraw = setup.with_client(async |client| withdraw_replica(client, id).await);
     // A row that is left behind stops counting as alive after ten seconds.
     let _best_effort = tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await;
     result
 }
 
 async fn announce(setup: &Setup, id: Uuid) -> Infallible {
-    let (session, name) = (setup.direct_session(), replica_name());
+    let name = replica_name();
     loop {
-        let announced = async {
-            let mut borrowed = setup.database.checks.client(&session).await?;
-            let rows = setup.unannounced_rows.swap(0, Relaxed);
-            announce_replica(&mut borrowed.client, id, &name, rows).await.map(|()| borrowed.give_back())
-        };
+        let announced = setup.with_client(async |client| {
+            announce_replica(client, id, &name, setup.unannounced_rows.swap(0, Relaxed)).await
+        });
         if let Err(error) = announced.await {
             tracing::debug!(error = telemetry::chain(&error), "failed to update the list of replicas");
         }

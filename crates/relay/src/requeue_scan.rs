@@ -3,6 +3,8 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use outbox::requeue_late_rows;
+
 use crate::Setup;
 
 /// The interval between searches for pending rows below the watermark. Postgres stores the time of the last search, so
@@ -11,30 +13,23 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Periodically requeues the pending rows below the watermark.
 pub(crate) async fn run(setup: &Setup) -> Infallible {
-    let (source, session) = (&setup.source.name, setup.direct_session());
+    let source = &setup.source.name;
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
     loop {
-        let found = async {
-            let mut borrowed = setup.database.maintenance.client(&session).await?;
-            let late = outbox::requeue_late_rows(&mut borrowed.client, SCAN_INTERVAL).await?;
-            borrowed.give_back();
-            Ok::<_, outbox::Error>(late)
-        };
+        let found =
+            setup.with_maintenance_client(async |client| requeue_late_rows(client, SCAN_INTERVAL).await);
         match found.await {
             Ok(0) => {}
             Ok(late) => {
                 tracing::warn!(
                     source,
                     late,
-                    "requeued pending rows found below the watermark: see docs/outbox/writers.md"
+                    "requeued pending rows found below the watermark: see docs/outbox/writers.md#what-to-avoid"
                 );
             }
             Err(error) => {
-                tracing::warn!(
-                    source,
-                    error = telemetry::chain(&error),
-                    "failed to search for pending rows below the watermark"
-                );
+                let error = telemetry::chain(&error);
+                tracing::warn!(source, error, "failed to search for pending rows below the watermark");
             }
         }
         tokio::time::sleep(setup.round_wait(SCAN_INTERVAL / 4)).await;

@@ -9,6 +9,7 @@ use messaging::KafkaOptions;
 use outbox::{SessionOptions, Wake};
 use runtime::Health;
 use tokio::sync::watch;
+use tokio_postgres::Client;
 
 use crate::{
     Observer, Options, Source, UpkeepOptions,
@@ -120,6 +121,22 @@ impl Setup {
     /// Returns the options for a session that bypasses the pooler.
     pub(crate) fn direct_session(&self) -> SessionOptions {
         self.options.direct_session(&self.source)
+    }
+
+    /// Runs quick queries on the database's `checks` connection.
+    pub(crate) async fn with_client<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut Client) -> Result<T, outbox::Error>,
+    ) -> Result<T, outbox::Error> {
+        self.database.checks.with_client(&self.direct_session(), work).await
+    }
+
+    /// Runs `work`, which may take minutes, on the database's `maintenance` connection.
+    pub(crate) async fn with_maintenance_client<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut Client) -> Result<T, outbox::Error>,
+    ) -> Result<T, outbox::Error> {
+        self.database.maintenance.with_client(&self.direct_session(), work).await
     }
 
     pub(crate) fn client_id(&self) -> String {

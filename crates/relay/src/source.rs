@@ -98,9 +98,6 @@ impl Source {
 
     /// Returns the settings for the outbox in `schema`, under the name `NAME/SCHEMA`. Call this on a source whose URL
     /// has a schema pattern, such as `?schema=tenant_*`.
-    ///
-    /// # Errors
-    /// Returns an error if a URL cannot be parsed.
     pub fn tenant(&self, schema: &str) -> Result<Self, ConnectionStringError> {
         Ok(Self {
             name: format!("{}/{schema}", self.name),

@@ -7,6 +7,7 @@ use std::{convert::Infallible, time::Duration};
 
 use opentelemetry::KeyValue;
 use outbox::{
+    connection::within,
     shared::Sequence,
     timers::{self, Outlook},
 };
@@ -101,24 +102,16 @@ async fn fire_late(setup: &Setup, late_timer: &Notify) -> Infallible {
 }
 
 async fn queue_for_locks(setup: &Setup) -> Result<(), outbox::Error> {
-    let session = setup.direct_session();
     let limit = setup.options.iteration_timeout();
     loop {
-        let borrowed = setup.database.checks.client(&session).await?;
-        let aggregate = timeout(limit, timers::late_aggregate(&borrowed.client))
-            .await
-            .map_err(|_| outbox::Error::Silent(limit))??;
-        borrowed.give_back();
-        let Some(aggregate) = aggregate else { return Ok(()) };
+        let late = setup.with_client(async |client| within(limit, timers::late_aggregate(client)).await);
+        let Some(aggregate) = late.await? else { return Ok(()) };
 
         // Other timers and events do not use this connection, so the wait does not delay them.
-        let borrowed = setup.database.maintenance.client(&session).await?;
-        let has_fired = timeout(limit, timers::fire_when_unlocked(&borrowed.client, &aggregate))
-            .await
-            .map_err(|_| outbox::Error::Silent(limit))??;
-        borrowed.give_back();
-
-        if has_fired {
+        let fired = setup.with_maintenance_client(async |client| {
+            within(limit, timers::fire_when_unlocked(client, &aggregate)).await
+        });
+        if fired.await? {
             setup.wake.wake();
         } else {
             sleep(CHECK_INTERVAL).await;
@@ -139,20 +132,17 @@ pub(crate) async fn run_once(setup: &Setup, errors: &Repeats) -> bool {
 }
 
 async fn fire_all(setup: &Setup, has_fired: &mut bool) -> Result<Outlook, outbox::Error> {
-    let session = setup.direct_session();
     let limit = setup.options.iteration_timeout();
     loop {
-        // Each transaction borrows the connection again, so that the database's other outboxes get their turns.
-        let step = async {
-            let borrowed = setup.database.checks.client(&session).await?;
-            let outlook = timers::outlook(&borrowed.client).await?;
+        // Each transaction borrows the connection again, so that the database's other outboxes can use it in between.
+        let step = setup.with_client(async |client| {
+            let outlook = timers::outlook(client).await?;
             record_lateness(setup, outlook.lateness.unwrap_or_default());
             let is_due = outlook.lateness.is_some_and(|late| !*has_fired || late > MIN_WAIT);
-            let fired = is_due && timers::fire(&borrowed.client).await?;
-            borrowed.give_back();
+            let fired = is_due && timers::fire(client).await?;
             Ok((!fired).then_some(outlook))
-        };
-        if let Some(outlook) = timeout(limit, step).await.unwrap_or(Err(outbox::Error::Silent(limit)))? {
+        });
+        if let Some(outlook) = within(limit, step).await? {
             return Ok(outlook);
         }
         *has_fired = true;

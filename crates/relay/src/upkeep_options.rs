@@ -49,9 +49,6 @@ impl Default for UpkeepOptions {
 
 impl UpkeepOptions {
     /// Checks the ranges of the settings.
-    ///
-    /// # Errors
-    /// Returns an error that lists every invalid key.
     pub fn validate(&self) -> Result<(), Error> {
         let is_any_hour = self.utc_hour == -1;
         check_rules(&[

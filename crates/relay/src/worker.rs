@@ -21,11 +21,6 @@ impl Worker {
         self.0.iterate().await
     }
 
-    /// Whether a rejected row has a retry scheduled. Returns false if the database cannot be reached.
-    pub async fn waits(&self) -> bool {
-        self.0.has_scheduled_retries().await
-    }
-
     /// Closes the Kafka producer and the Postgres connection.
     pub async fn close(self) {
         self.0.close().await;

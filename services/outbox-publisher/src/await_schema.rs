@@ -23,11 +23,8 @@ pub async fn await_schema(settings: Settings) -> Result<(), Error> {
         let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
         loop {
             let query = async {
-                outbox::install::missing_migrations(
-                    &outbox::connection::connect_for_relay(&session).await?,
-                    &migrations,
-                )
-                .await
+                let client = outbox::connection::connect_for_relay(&session).await?;
+                outbox::install::missing_migrations(&client, &migrations).await
             };
             let why = match query.await {
                 Ok(missing) if missing.is_empty() => break,

@@ -22,5 +22,4 @@ mod setup_cdc;
 pub use await_schema::await_schema;
 pub use connector::dry_run::dry_run;
 pub use error::Error;
-pub use progress::Progress;
 pub use setup_cdc::setup_cdc;

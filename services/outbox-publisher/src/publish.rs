@@ -59,7 +59,7 @@ pub async fn run(settings: Settings, options: Options, shutdown: CancellationTok
     let running = relay::run(settings.sources.iter().map(setup).collect(), relays.clone());
     if mode == Mode::Forever {
         health.not_ready(BROKER_CHECK, "not checked yet");
-        let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
+        let timeout = settings.relay.connect_timeout();
         tasks.spawn("broker", await_broker(settings.kafka.clone(), timeout, health.clone(), relays.clone()));
     }
     tasks.spawn("admin", serve_admin(settings.admin.address, health, relays.clone()));

@@ -79,9 +79,6 @@ pub struct Settings {
 
 impl Settings {
     /// Loads the settings from the defaults, the environment and `inputs`. Each command validates them before use.
-    ///
-    /// # Errors
-    /// Returns an error that names the file or the key that cannot be read.
     pub fn load(inputs: &Inputs) -> Result<Self, settings::Error> {
         let connector = inputs.debezium.as_deref().map(connector::Source::read).transpose();
         let connector = connector.map_err(|why| invalid("--debezium", why))?;
@@ -171,12 +168,14 @@ impl Settings {
         if self.has_given_sources { name.to_owned() } else { format!("sources.{name}") }
     }
 
-    /// Expands each source whose URL has a schema pattern, such as `tenant_*`, into one source per currently matching
-    /// schema.
-    pub(crate) async fn expand_patterns(mut self, which: Schemas) -> Result<Self, Error> {
+    /// Validates the settings. Then expands each source whose URL has a schema pattern, such as `tenant_*`, into one
+    /// source per currently matching schema.
+    pub(crate) async fn expand_patterns(mut self) -> Result<Self, Error> {
+        self.validate()?;
+
         let mut sources = BTreeMap::new();
         for (name, source) in &self.sources {
-            let expanded = source.expand(name, which).await;
+            let expanded = source.expand(name, Schemas::All).await;
             sources.extend(expanded.map_err(|error| Error::Source(name.clone(), error))?);
         }
         self.sources = sources;

@@ -11,10 +11,6 @@ use crate::{error::Error, output::print_line, settings::Settings};
 ///
 /// If `check` is true, it only prints the state and changes nothing. If `remove` is true, it drops the publication and
 /// the replication slot instead.
-///
-/// # Errors
-/// Returns an error if the settings are invalid, a query fails, or a database is not ready for CDC. In the last case,
-/// the error names the fix.
 pub async fn setup_cdc(settings: Settings, check: bool, remove: bool) -> Result<(), Error> {
     settings.validate()?;
     for (name, source) in &settings.sources {

@@ -1,5 +1,5 @@
 -- Describes how the publication $4 delivers the captured tables to the slot $5, as the JSON of `Catalog`. The other
--- parameters are those of is_captured.sql. src/connector/capture.rs replaces the placeholders that start with a colon.
+-- parameters go to is_captured.sql. src/connector/capture.rs replaces the placeholders that start with a colon.
 -- Functions such as pg_partition_root would ignore the statement's snapshot, and race with a dropped partition.
 with recursive publication as (
     select *, xmin as version from pg_publication where pubname = $4::text),

@@ -1,5 +1,5 @@
 -- Describes the table of the Relation message $4 as JSON. Returns no row unless the table is captured. The other
--- parameters are those of is_captured.sql. Like Debezium, this takes defaults and NOT NULL from today's catalog.
+-- parameters go to is_captured.sql. Like Debezium, this takes defaults and NOT NULL from today's catalog.
 with columns as (
     select *
       from rows from (jsonb_to_recordset($4::jsonb -> 'columns') as (name text, type_id oid, type_modifier integer))

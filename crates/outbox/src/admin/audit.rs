@@ -1,7 +1,7 @@
 //! Records operators' decisions in `outbox_decisions`.
 
 use database::Decider;
-use tokio_postgres::{Client, Transaction};
+use tokio_postgres::{Client, Transaction, types::ToSql};
 
 use crate::Error;
 
@@ -20,11 +20,12 @@ pub(crate) enum Subject<'a> {
 pub(crate) async fn audited_update(
     client: &mut Client,
     update: &str,
+    parameters: &[&(dyn ToSql + Sync)],
     action: &str,
     decider: Decider<'_>,
 ) -> Result<bool, Error> {
     let tx = database::session::begin(client).await?;
-    let changed = tx.execute(update, &[]).await? > 0;
+    let changed = tx.execute(update, parameters).await? > 0;
     if changed {
         record_decision(&tx, action, Subject::Outbox, decider).await?;
     }

@@ -48,7 +48,7 @@ impl Display for Level {
 pub struct Finding {
     /// How serious the result is.
     pub level: Level,
-    /// What was checked, such as `kafka` or `sources.orders`.
+    /// The checked component, such as `kafka` or `sources.orders`.
     pub subject: String,
     /// The result.
     pub found: String,

@@ -30,9 +30,6 @@ const COUNT: &str = "
        and ($5::bigint[] is null or id = any ($5))";
 
 /// Checks that each of the selection's ids matches only one row. To select two rows that share an id, list it twice.
-///
-/// # Errors
-/// Returns [`Error::AmbiguousId`] if an id matches more rows, or an error if the query fails.
 pub async fn require_unambiguous_ids(client: &Client, selection: &Selection) -> Result<(), Error> {
     let Selection { topic, aggregate_id, since, until, ids: Some(ids) } = selection else { return Ok(()) };
     let sql = include_str!("../../sql/ambiguous_id.sql");

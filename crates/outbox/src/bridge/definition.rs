@@ -90,13 +90,15 @@ impl Definition {
 
         let unless = |text: &str, default: &str| (text != default).then(|| text.to_owned());
         let mapping = Mapping {
+            key: key.to_owned(),
+            topic: topic.to_owned(),
+            payload: payload.to_owned(),
             id: unless(id, "null"),
             event_type: unless(event_type, "null"),
             headers: unless(headers, "null"),
             pending: unless(pending, "true"),
             order_by: unless(order_by, "null::integer"),
             done: done.map(str::to_owned),
-            ..Mapping::new(key.to_owned(), topic.to_owned(), payload.to_owned())
         };
         Some(Self::new(schema, table, alias, &mapping, Payload::Unknown))
     }

@@ -32,12 +32,6 @@ pub struct Mapping {
 }
 
 impl Mapping {
-    /// Creates a mapping without the optional expressions.
-    #[must_use]
-    pub fn new(key: String, topic: String, payload: String) -> Self {
-        Self { key, topic, payload, ..Self::default() }
-    }
-
     pub(super) fn pending(&self) -> &str {
         self.pending.as_deref().unwrap_or("true")
     }
@@ -50,12 +44,8 @@ impl Mapping {
     pub(super) fn expressions(&self) -> String {
         let optional =
             [&self.id, &self.event_type, &self.headers, &self.pending, &self.done].into_iter().flatten();
-        [&self.key, &self.topic, &self.payload]
-            .into_iter()
-            .chain(optional)
-            .cloned()
-            .collect::<Vec<_>>()
-            .join(" ")
+        let all = [&self.key, &self.topic, &self.payload].into_iter().chain(optional);
+        all.cloned().collect::<Vec<_>>().join(" ")
     }
 
     /// Returns the statement that applies `done` to the rows that match `condition`. The statement returns whether each

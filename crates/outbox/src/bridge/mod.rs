@@ -123,10 +123,6 @@ pub struct Installed {
 impl Bridge {
     /// Finds the source table named `table`. `migrations` and `schema` describe the outbox, as for
     /// [`install`](crate::install::install).
-    ///
-    /// # Errors
-    /// Returns an error if the name does not identify exactly one table, if this login does not own the table, or if a
-    /// query fails.
     pub async fn find(
         client: &Client,
         table: &str,
@@ -176,9 +172,6 @@ impl Bridge {
     }
 
     /// Returns a script that creates the bridge in one transaction.
-    ///
-    /// # Errors
-    /// Returns an error if an expression of `mapping` is invalid, or if a query fails.
     pub async fn sql(&self, client: &mut Client, mapping: &Mapping) -> Result<String, Error> {
         let define = self.checked_define_sql(client, mapping, Purpose::Install).await?;
         Ok(define
@@ -304,7 +297,8 @@ impl Bridge {
             self.schema
         );
         tx.batch_execute(&lock).await?;
-        let row = tx.query_one(&self.remap_sql(), &[&self.name]).await?;
+        let remap = format!(include_str!("../../sql/bridge/remap.sql"), function = self.function());
+        let row = tx.query_one(&remap, &[&self.name]).await?;
         tx.execute(include_str!("../../sql/unblock.sql"), &[&row.try_get::<_, Vec<&str>>("unblocked")?])
             .await?;
         tx.commit().await?;
@@ -443,16 +437,9 @@ impl Bridge {
             ),
         }
     }
-
-    fn remap_sql(&self) -> String {
-        format!(include_str!("../../sql/bridge/remap.sql"), function = self.function())
-    }
 }
 
 /// Returns the statements that drop the bridge of `table`. The table itself may have been dropped already.
-///
-/// # Errors
-/// Returns an error if there is no such bridge, or if a query fails.
 pub async fn removal_sql(client: &Client, table: &str) -> Result<String, Error> {
     let found = find_table(client, table).await?;
     let name = found.as_ref().map_or(Ok(table), |row| row.try_get("name"))?;

@@ -27,9 +27,6 @@ pub struct RepairedBridge {
 }
 
 /// Repairs each bridge whose stored mapping still fits its table, and whose trigger is enabled.
-///
-/// # Errors
-/// Returns an error if the bridges cannot be listed.
 pub async fn repair_bridges(client: &mut Client) -> Result<Vec<RepairedBridge>, crate::Error> {
     let all = status::list(client).await?;
     let mut repaired = Vec::new();
@@ -70,9 +67,6 @@ pub struct Reinstalled {
 
 /// Installs `bridge` with the mapping that is stored for its table. Copies every pending row, even if the trigger is
 /// enabled and may have appended it.
-///
-/// # Errors
-/// Returns an error if no mapping is stored, if it no longer fits the table, or if a statement fails.
 pub async fn reinstall(client: &mut Client, mut bridge: Bridge) -> Result<Reinstalled, Error> {
     let all = status::list(client).await?;
     let mut stored = all.iter().find(|found| found.attached_to.as_ref() == Some(&bridge.table));

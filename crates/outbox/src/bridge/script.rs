@@ -33,7 +33,7 @@ const RETURNS_EVENT: &str = "returns table (brew_key text, brew_topic text, brew
 const ANY_PAYLOAD: &str = "case when pg_typeof(brew_value) = 'jsonb'::regtype then to_jsonb(brew_value) end, \
     pg_typeof(brew_value), case when pg_typeof(brew_value) <> 'jsonb'::regtype then brew_value::text end";
 
-/// The variables of `map.sql`, apart from those of the outbox row.
+/// The variables that `map.sql` needs in addition to the outbox row's columns.
 const MAP_VARIABLES: &str = "brew_id text; brew_payload_type regtype; brew_text text; brew_bytes bytea; \
     brew_cause text; brew_is_enabled boolean;";
 
@@ -93,7 +93,7 @@ pub(super) fn trigger_is_current_sql() -> String {
     )
 }
 
-/// Returns the functions of the bridge `name` in `schema`. The trigger function comes first.
+/// Returns the functions of the bridge `name` in `schema`. The first is the trigger function.
 pub(super) fn functions(
     definition: &Definition,
     schema: &str,

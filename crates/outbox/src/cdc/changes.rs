@@ -79,8 +79,7 @@ impl Changes {
         self.reader.next(max_rows, linger).await
     }
 
-    /// Receives up to `max_rows` rows in advance, for the batch that [`Self::next`] will return. The future never
-    /// completes, so run it in a `select!` beside other work. Dropping it loses no rows.
+    /// See [`WalReader::gather`].
     pub async fn gather(&mut self, max_rows: usize) -> Infallible {
         self.reader.gather(max_rows).await
     }
@@ -101,7 +100,7 @@ impl Changes {
     }
 
     /// Closes the replication stream, so that a new stream can use the slot at once. The server may not receive the
-    /// last confirmed LSN. That is harmless, because the table `outbox_stream` stores that LSN too.
+    /// last confirmed LSN. That is harmless, because the leader skips the rows that are already marked.
     pub async fn close(mut self) {
         self.reader.close().await;
     }

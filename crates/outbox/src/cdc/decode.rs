@@ -58,10 +58,7 @@ impl Change {
                 EventType::Payload(name) => name,
             },
             source: self.text(&self.source),
-            headers: match self.text(&self.headers) {
-                "{}" => parse_headers(None),
-                json => parse_headers(Some(json)),
-            },
+            headers: parse_headers(Some(self.text(&self.headers)).filter(|json| *json != "{}")),
             blocked: None,
         }
     }

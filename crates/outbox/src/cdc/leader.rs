@@ -7,7 +7,8 @@ use tokio::task::JoinSet;
 use tokio_postgres::{Client, Statement, types::PgLsn};
 
 use super::{
-    Change, Changes, Mark, Mode, check_stream, effective_mode, is_streaming, marks,
+    Change, Changes, Mark, Mode, check_stream, effective_mode, is_streaming,
+    marks::{self, SNAPSHOT, Snapshot},
     setup::ensure_exists,
     slot::{self, IfActive, SlotState, query_as_login},
 };
@@ -17,16 +18,12 @@ use crate::{
     connection::{configure_session, connect_as_leader},
 };
 
-/// Where a new replication stream starts.
+/// The slot from which a new replication stream reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamStart {
-    /// Resume at `outbox_stream.marked_lsn`, if it is set. All rows up to that LSN are marked as published.
-    ReadOn,
-    /// Query the table and publish its pending rows before reading the stream. This is needed if it is not known which
-    /// row was sent last.
-    Anew,
-    /// Like [`Self::Anew`], but also recreate the slot. This is needed if the slot's WAL cannot be read, or if the
-    /// publication has changed.
+    /// Use the existing slot, unless it is missing or lost.
+    SameSlot,
+    /// Recreate the slot. This is needed if the slot's WAL cannot be read, or if the publication has changed.
     NewSlot,
 }
 
@@ -46,11 +43,9 @@ pub struct StreamStatus {
 
 /// The result of [`Leader::start_stream`].
 pub struct StartedStream {
-    /// The stream of inserted rows.
+    /// The rows that were committed after the stream's starting LSN. The caller must first query the table and publish
+    /// its pending rows.
     pub changes: Changes,
-    /// Whether the caller must first query the table and publish its pending rows. The replication stream does not
-    /// deliver the rows that were committed before its starting LSN.
-    pub sweep: bool,
     /// The end of the WAL at the time of the last sweep. A sweep queries the table for pending rows and publishes them.
     /// Until the stream passes this LSN, it may deliver rows that the sweep has already published.
     pub swept: u64,
@@ -75,14 +70,10 @@ pub struct Leader {
 impl Leader {
     /// Connects without taking the lock. The server ends the session once it has been idle for
     /// [`SessionOptions::idle_in_transaction_timeout`], so a frozen leader loses the lock.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`connect_for_relay`](crate::connection::connect_for_relay).
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let (client, driver) = connect_as_leader(options).await?;
         // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. No event is
-        // lost in that case. If the next leader cannot resume the replication stream, it first publishes the table's
-        // pending rows.
+        // lost in that case, because the next leader first publishes the table's pending rows.
         configure_session(&client, "set synchronous_commit = local").await?;
         slot::detect_client_disconnect(&client).await;
         Ok(Self {
@@ -146,27 +137,16 @@ impl Leader {
             slot::drop_slot(&self.client, IfActive::Fail).await?;
             setup.slot = SlotState::Missing;
         }
-        let (created, confirmed) = ensure_exists(&self.client, &setup).await?;
+        let confirmed = ensure_exists(&self.client, &setup).await?;
 
-        // 3. Open the stream. The previous stream can be resumed only if the slot has not advanced beyond `marked_lsn`,
-        //    the LSN up to which all rows are marked.
-        let stored = self.client.query_one(include_str!("../../sql/cdc/stored_positions.sql"), &[]).await?;
-        let marked = stored.try_get::<_, Option<PgLsn>>("marked_lsn")?.map(u64::from);
+        // 3. Open the stream.
+        let stored = self.client.query_one("select swept_lsn, swept_epochs from outbox_stream", &[]).await?;
         let swept = stored.try_get::<_, Option<PgLsn>>("swept_lsn")?.map_or(0, u64::from);
-        let resumed =
-            marked.filter(|marked| !created && start == StreamStart::ReadOn && confirmed <= *marked);
-        let changes = Changes::open(&self.options, &setup.slot_name, resumed.unwrap_or(confirmed)).await?;
+        let changes = Changes::open(&self.options, &setup.slot_name, confirmed).await?;
 
         // 4. Assign the shards to CDC, so that polling publishers can no longer claim them.
-        if resumed.is_none() {
-            self.take_shards().await?;
-        }
-        Ok(StartedStream {
-            changes,
-            sweep: resumed.is_none(),
-            swept,
-            epochs: stored.try_get("swept_epochs")?,
-        })
+        self.take_shards().await?;
+        Ok(StartedStream { changes, swept, epochs: stored.try_get("swept_epochs")? })
     }
 
     /// Whether the Postgres publication was altered since [`Self::start_stream`]. If so, the replication stream may
@@ -177,8 +157,7 @@ impl Leader {
     }
 
     /// Advances the slot to the end of the WAL without publishing anything. Call it after closing the replication
-    /// stream. No row is lost. The slot is then ahead of `outbox_stream.marked_lsn`, so the next stream cannot resume
-    /// at that LSN. The leader therefore starts by publishing the table's pending rows.
+    /// stream. No row is lost, because the next leader starts by publishing the table's pending rows.
     pub async fn advance_slot(&self) -> Result<(), Error> {
         let slot_name = check_stream(&self.client).await?.slot_name;
         let release =
@@ -188,8 +167,7 @@ impl Leader {
         query_as_login(&self.client, advance, &[&slot_name]).await.map(drop)
     }
 
-    /// Waits for polling publishers to release their shard locks, and then assigns all shards to CDC. Also clears
-    /// `outbox_stream.marked_lsn`, so that the next replication stream starts by publishing the table's pending rows.
+    /// Waits for polling publishers to release their shard locks, and then assigns all shards to CDC.
     pub async fn take_shards(&mut self) -> Result<(), Error> {
         let tx = database::session::begin(&mut self.client).await?;
         tx.batch_execute(
@@ -248,7 +226,8 @@ impl Leader {
     /// Returns the ids of the `rows` that are in the WAL but not yet visible in the table. Their commits may be waiting
     /// for a synchronous standby.
     pub async fn unseen(&self, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
-        marks::invisible_ids(&self.client, rows).await
+        let snapshot = Snapshot::from_row(&self.client.query_typed_one(SNAPSHOT, &[]).await?)?;
+        Ok(rows.iter().filter(|row| !snapshot.sees(row.xid)).map(|row| row.id).collect())
     }
 
     /// Writes a logical decoding message to the WAL, so that the slot can advance while the outbox is idle. The slot
@@ -269,9 +248,6 @@ impl Leader {
 
     /// Returns the shards to the polling publishers, and drops the slot so that it retains no WAL. Returns false if
     /// another session still holds the leader lock.
-    ///
-    /// # Errors
-    /// Returns an error if a statement fails. The hand-over must then be repeated.
     pub async fn hand_over_to_polling(&mut self) -> Result<bool, Error> {
         if !is_streaming(&self.client).await? {
             // Drop any unused slot. One may remain if a switch to CDC was reverted before replication started.

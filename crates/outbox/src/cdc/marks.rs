@@ -63,14 +63,10 @@ pub struct Marks {
 
 impl Marks {
     /// Connects and prepares the statements.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`connect_for_relay`].
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect_for_relay(options).await?;
-        // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows. The crash also
-        // undoes that transaction's update of `marked_lsn`, the LSN at which the stream resumes. The rows are therefore
-        // sent again, which only causes duplicates.
+        // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows. The rows are then
+        // pending and are sent again, which only causes duplicates.
         let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
         configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
         let (mark, oldest_xid) =
@@ -140,12 +136,6 @@ pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<Has
     let (ids, created) = RowKey::columns(keys);
     let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;
     Ok(rows.iter().map(RowKey::of).collect::<Result<_, _>>()?)
-}
-
-/// Returns the ids of the `rows` whose transactions are not visible yet.
-pub(super) async fn invisible_ids(client: &Client, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
-    let snapshot = Snapshot::from_row(&client.query_typed_one(SNAPSHOT, &[]).await?)?;
-    Ok(rows.iter().filter(|row| !snapshot.sees(row.xid)).map(|row| row.id).collect())
 }
 
 /// The result of [`SNAPSHOT`].

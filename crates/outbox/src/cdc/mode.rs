@@ -4,10 +4,7 @@ use database::Decider;
 use tokio_postgres::Client;
 
 use super::{CdcSetup, PUBLICATION, check_stream, setup::create_in_advance, slot};
-use crate::{
-    Error,
-    admin::audit::{Subject, record_decision},
-};
+use crate::{Error, admin::audit::audited_update};
 
 /// How an outbox is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +41,7 @@ pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
 /// Whether polling is requested and no shard is assigned to the replication stream. If so, this function also drops any
 /// unused replication slot. A slot may be left over if a switch to CDC was reverted before replication started.
 pub async fn is_polling(client: &Client) -> Result<bool, Error> {
-    let is_polling = mode(client).await? == Mode::Polling && !is_streaming(client).await?;
+    let is_polling = stays_polling(client).await?;
     // A database has only one slot for all its outboxes. Do not drop the slot if the Postgres publication is for
     // another outbox.
     let is_for_another = "
@@ -85,13 +82,8 @@ pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> 
         CdcSetup { may_replicate: true, ..setup.clone() }.usable()?;
         create_in_advance(client, &setup).await?;
     }
-    let tx = database::session::begin(client).await?;
     let update = "update outbox_control set mode = $1 where mode <> $1";
-    let changed = tx.execute(update, &[&mode.as_str()]).await? > 0;
-    if changed {
-        record_decision(&tx, "mode", Subject::Outbox, decider).await?;
-    }
-    tx.commit().await?;
+    let changed = audited_update(client, update, &[&mode.as_str()], "mode", decider).await?;
     if changed && mode == Mode::Polling && !is_streaming(client).await? {
         // Drop the slot here. Replication never started, so there is no CDC leader that would drop it.
         slot::drop_if_permitted(client, slot::IfActive::Keep).await?;

@@ -48,9 +48,6 @@ impl CdcSetup {
 
     /// Checks that a replication stream can start. A missing or invalidated slot is acceptable, because the leader
     /// creates a new slot when it starts the stream.
-    ///
-    /// # Errors
-    /// Returns [`Error::NotReadyForCdc`] with the first problem and its fix.
     pub fn usable(&self) -> Result<(), Error> {
         let not_ready = |what: String, fix: &str| Err(Error::NotReadyForCdc { what, fix: fix.to_owned() });
         if self.wal_level != "logical" {
@@ -141,9 +138,6 @@ async fn create_publication(client: &Client) -> Result<(), Error> {
 }
 
 /// Drops the replication slot and the publication. Returns whether either existed.
-///
-/// # Errors
-/// Returns an error if the slot is in use or a statement fails.
 pub async fn remove_stream(client: &Client) -> Result<bool, Error> {
     let had_slot = slot::drop_slot(client, IfActive::Fail).await?;
     let row = client.query_opt("select from pg_publication where pubname = $1", &[&PUBLICATION]).await?;
@@ -154,10 +148,10 @@ pub async fn remove_stream(client: &Client) -> Result<bool, Error> {
 }
 
 /// Creates the slot unless a usable one exists. Creation waits for all transactions that are open on the server.
-/// Returns whether the slot was created, and the LSN from which it can be read.
-pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(bool, u64), Error> {
+/// Returns the LSN from which the slot can be read.
+pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<u64, Error> {
     match &setup.slot {
-        SlotState::Usable { confirmed, .. } => return Ok((false, *confirmed)),
+        SlotState::Usable { confirmed, .. } => return Ok(*confirmed),
         SlotState::Lost(why) => {
             tracing::error!(slot = setup.slot_name, why, "the replication slot is lost; recreating it");
             slot::query_as_login(client, "select pg_drop_replication_slot($1)", &[&setup.slot_name]).await?;
@@ -166,10 +160,10 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
         SlotState::Missing | SlotState::Making { .. } => {}
         SlotState::Foreign(_) => setup.usable()?,
     }
-    // Clear `marked_lsn`, the LSN at which the stream would resume, because it belongs to the previous slot. In a
-    // copied database, the LSN even refers to another server's WAL.
+    // Clear `marked_lsn`, because it belongs to the previous slot. In a copied database, it even refers to another
+    // server's WAL.
     client.batch_execute("update outbox_stream set marked_lsn = null").await?;
-    Ok((true, slot::create(client, &setup.slot_name, setup.version).await?))
+    slot::create(client, &setup.slot_name, setup.version).await
 }
 
 /// Creates the slot before the switch to CDC. Creating a slot waits for open transactions, and polling can continue

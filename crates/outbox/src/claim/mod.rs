@@ -191,7 +191,7 @@ impl Claim<'_> {
             for (done, shards) in groups.into_iter().enumerate() {
                 let limit = ((max_rows - self.rows.len() as i64) / (queries - done) as i64).max(1);
                 let query = PendingQuery::new(&shards, limit, max_bytes);
-                // An equal query proves that the prefetched rows are those of exactly these locked shards.
+                // An equal query proves that the prefetched rows come from exactly these locked shards.
                 let page = match self.prefetched.take() {
                     Some((guess, page)) if guess == query => page,
                     _ => query.run(&reader, watermarks.of(&shards)).await?,
@@ -253,9 +253,6 @@ impl Claim<'_> {
     }
 
     /// The fetched rows. Each aggregate's rows are in id order.
-    ///
-    /// # Errors
-    /// Returns an error if the table does not match this crate's migrations.
     pub fn rows(&self) -> Result<Vec<PendingRow<'_>>, Error> {
         Ok(self.rows.iter().map(FetchedRow::decode).collect::<Result<_, _>>()?)
     }

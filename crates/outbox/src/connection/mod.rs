@@ -14,7 +14,7 @@ use database::{
     ConnectionString,
     schema::{SCHEMA_STATE, WantedSchema},
 };
-use futures::{TryStreamExt, future::BoxFuture, stream};
+use futures::{FutureExt, TryStreamExt, future::BoxFuture, stream};
 use postgres_native_tls::TlsStream;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -89,7 +89,7 @@ impl Primary {
             let backend = run_on(&mut connection, watchdog::backend_pid(&client)).await?;
             Ok((client, connection, Watchdog { traffic: transport.traffic, backend }))
         };
-        let (client, connection, watchdog) = self.within_login_timeout(Box::pin(log_in)).await?;
+        let (client, connection, watchdog) = within(self.login_timeout, Box::pin(log_in)).await?;
 
         let driver = async move {
             tokio::select! {
@@ -110,7 +110,7 @@ impl Primary {
     #[expect(clippy::disallowed_methods, reason = "the watchdog's own connection")]
     async fn open_unwatched(&self) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
         let log_in = connect_to(&self.url, |config| self.configure(config));
-        let (client, connection) = self.within_login_timeout(log_in).await?;
+        let (client, connection) = within(self.login_timeout, log_in).await?;
         check_version(&connection)?;
         Ok((client, connection))
     }
@@ -128,13 +128,14 @@ impl Primary {
                 .tcp_user_timeout(keepalive);
         }
     }
+}
 
-    async fn within_login_timeout<T>(
-        &self,
-        work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        tokio::time::timeout(self.login_timeout, work).await.map_err(|_| Error::Silent(self.login_timeout))?
-    }
+/// Runs `work`, and fails with [`Error::Silent`] if the database takes longer than `limit`.
+pub fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> impl Future<Output = Result<T, Error>> {
+    tokio::time::timeout(limit, work).map(move |result| result.unwrap_or(Err(Error::Silent(limit))))
 }
 
 /// Connects to the primary server as a publisher. The connection ends when the client is dropped.
@@ -146,25 +147,16 @@ pub async fn connect_for_relay(options: &SessionOptions) -> Result<Client, Error
 }
 
 /// Connects like [`connect_for_relay`], with another `application_name`, which must start with `brew`.
-///
-/// # Errors
-/// Returns the same errors as [`connect_for_relay`].
 pub async fn connect_as(options: &SessionOptions, application: &str) -> Result<Client, Error> {
     Primary::for_session(options, application).connect().await
 }
 
 /// Connects to the first server in `url` that accepts writes.
-///
-/// # Errors
-/// Returns the same errors as [`connect_for_relay`].
 pub async fn connect_for_command(url: &str) -> Result<Client, Error> {
     Primary::for_command(url).connect().await
 }
 
 /// Like [`connect_for_command`], for a test that should not wait for the watchdog's usual interval.
-///
-/// # Errors
-/// Returns the same errors as [`connect_for_relay`].
 pub async fn connect_with_check_interval(url: &str, check_interval: Duration) -> Result<Client, Error> {
     Primary { check_interval, ..Primary::for_command(url) }.connect().await
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::{IS_DIRECT, Primary, run_on, traffic::Traffic};
+use super::{IS_DIRECT, Primary, run_on, traffic::Traffic, within};
 use crate::Error;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ impl Watchdog {
 
             if is_unanswered() {
                 let is_executing =
-                    match primary.within_login_timeout(Box::pin(self.is_executing(primary))).await {
+                    match within(primary.login_timeout, Box::pin(self.is_executing(primary))).await {
                         Ok(is_executing) => is_executing,
                         Err(error) if alive_at.elapsed() < self.patience(primary, &error) => continue,
                         Err(_) => false,

@@ -316,7 +316,7 @@ impl Catalog {
         }
     }
 
-    /// The transaction id distinguishes this change from an earlier one that an operator has examined.
+    /// The message includes the transaction id, so that an operator can distinguish two changes.
     fn changed_publication(&self) -> Cause {
         let Publication { name, version, .. } = &self.publication;
         format!(

@@ -38,7 +38,7 @@ pub struct Acceptance<'a> {
     pub skip: Skip,
     /// The captured tables that may stay outside the publication, or keep a new row filter.
     pub tables: &'a [String],
-    /// Who accepts the gaps, and why.
+    /// The operator's name and reason, for the audit trail.
     pub decider: Decider<'a>,
 }
 

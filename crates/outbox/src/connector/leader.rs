@@ -181,7 +181,7 @@ impl Leader {
     }
 
     /// Whether the slot nears `max_slot_wal_keep_size` with WAL that a new stream would release. Postgres keeps one
-    /// candidate for `restart_lsn`, so it skips those that a stream decodes far ahead of its confirmations.
+    /// candidate for `restart_lsn`, so it skips the positions that a stream decodes far ahead of its confirmations.
     pub async fn needs_reopening(&mut self) -> Result<bool, Error> {
         let sql = "select restart_lsn from pg_replication_slots
                     where slot_name = $1 and 2 * (confirmed_flush_lsn - restart_lsn) > safe_wal_size";

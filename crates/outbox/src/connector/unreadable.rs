@@ -15,6 +15,7 @@ use super::{
 use crate::{
     Error, SessionOptions,
     cdc::{SlotState, slot},
+    connection::within,
     wal::Encoding,
 };
 
@@ -83,7 +84,7 @@ impl Search<'_> {
     }
 
     async fn is_readable(&self, lsn: u64) -> Result<bool, Error> {
-        timeout(MAX_SILENCE, self.await_free_slot()).await.map_err(|_| Error::Silent(MAX_SILENCE))??;
+        within(MAX_SILENCE, self.await_free_slot()).await?;
         let encoding =
             if self.definition.publication.is_ascii() { Encoding::Database } else { Encoding::Utf8 };
         let mut reader = open_stream(&self.options, self.definition, lsn, encoding).await?;

@@ -110,5 +110,5 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
 /// other rows. Returns false if pruning them was already allowed.
 pub async fn allow_pruning(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
     let allow = "update outbox_control set keep_through_id = null where keep_through_id is not null";
-    audited_update(client, allow, "prune-adopted", decider).await
+    audited_update(client, allow, &[], "prune-adopted", decider).await
 }

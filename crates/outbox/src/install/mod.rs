@@ -74,8 +74,8 @@ fn script(migrations: &[Migration], schema: &str) -> String {
             quoted(&format!("\n{up}"))
         )
     };
-    // If only the inbox is installed, an application's own table named `outbox` is no conflict, so skip the check for
-    // such a table.
+    // An application's own table named `outbox` does not conflict with the inbox, so check for it only if the
+    // migrations install an outbox.
     let has_outbox = migrations.iter().any(|migration| migration.name.starts_with("outbox_"));
     let is_foreign_table = if has_outbox { IS_FOREIGN_TABLE } else { "false" };
     let prelude = include_str!("../../sql/install_prelude.sql")
@@ -108,9 +108,8 @@ pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&
     retry_on_locks(client, || client.batch_execute(&sql)).await
 }
 
-/// Describes each application table that one of Brew's tables shadows. This happens if the two tables have the same
-/// name, and Brew's `schema` comes first in some role's `search_path`. If that role uses the unqualified name, it gets
-/// Brew's table. The schema need not exist yet.
+/// Describes each application table that one of Brew's tables shadows. A role that uses the unqualified name gets
+/// Brew's table if its `search_path` lists Brew's `schema` earlier. The schema need not exist yet.
 pub async fn hidden_tables(client: &Client, schema: &str) -> Result<Vec<String>, Error> {
     let rows =
         client.query_typed(include_str!("../../sql/hidden_tables.sql"), &[(&schema, Type::TEXT)]).await?;

@@ -26,8 +26,8 @@ const HAS_ROWS: &str = "Partition maintenance is moving rows of the outbox to th
 
 /// The locks for an attach:
 ///
-/// * The shards come first. Otherwise the attach could deadlock with a publisher, which reads the default partition and
-///   then updates its rows through the parent table.
+/// * The shards are locked first. Otherwise the attach could deadlock with a publisher, which reads the default
+///   partition and then updates its rows through the parent table.
 /// * The parent table is locked against writers. Otherwise Postgres could route an insert to the default partition, and
 ///   the insert would fail when the partition for its day is attached.
 /// * It is locked against readers too. Otherwise a poll that was planned with the old partitions would miss the moved

@@ -17,9 +17,6 @@ pub use sequences::{Sequence, moved_sequences};
 pub(crate) const LOCK_TIMEOUT_SQL: &str = "lock_timeout = '1s'";
 
 /// Opens a connection that several outboxes will use in turn.
-///
-/// # Errors
-/// Returns the same errors as [`connect_for_relay`].
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
     let client = connect_for_relay(options).await?;
     configure_session(&client, &format!("set {LOCK_TIMEOUT_SQL}")).await?;

@@ -13,7 +13,7 @@ pub enum Schemas {
     WithOutbox,
 }
 
-/// Lists the schemas that match `pattern`, in which `*` stands for any text. System schemas never match.
+/// Lists the schemas that match `pattern`, in which `*` matches any text. System schemas never match.
 pub async fn matching_schemas(client: &Client, pattern: &str, which: Schemas) -> Result<Vec<String>, Error> {
     let like = pattern.replace('\\', r"\\").replace('%', r"\%").replace('_', r"\_").replace('*', "%");
     let sql = include_str!("../../sql/matching_schemas.sql");

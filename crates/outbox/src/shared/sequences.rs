@@ -19,9 +19,6 @@ pub struct Sequence {
 
 /// Returns, for each of `sequences`, whether its last value in the database now differs from the given one. An
 /// unreadable sequence, such as a dropped or locked one, counts as changed.
-///
-/// # Errors
-/// Returns an error if the connection fails.
 pub async fn moved_sequences(client: &Client, sequences: &[Sequence]) -> Result<Vec<bool>, Error> {
     let read_group = async |group: &[Sequence]| match read(client, group).await {
         // One unreadable sequence fails the statement. Read the sequences one at a time, so that the readable ones do

@@ -12,14 +12,8 @@ pub struct WakeOptions {
 }
 
 /// Signals a commit to all [subscribers](Self::subscribe) in this process.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Wake(watch::Sender<()>);
-
-impl Default for Wake {
-    fn default() -> Self {
-        Self(watch::Sender::new(()))
-    }
-}
 
 impl Wake {
     /// Wakes the subscribers without blocking. Call it after the commit, never inside the transaction.

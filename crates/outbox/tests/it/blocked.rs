@@ -158,7 +158,7 @@ async fn pass_parked_option_lets_all_later_rows_of_an_aggregate_overtake_its_par
 }
 
 /// During a rolling update, a publisher of the previous version may unblock an aggregate whose held rows are already
-/// below the watermark. Those rows must still be sent.
+/// below the watermark. The rows must still be sent.
 #[tokio::test]
 async fn rows_unblocked_by_an_older_publisher_version_are_sent_before_newer_rows() {
     let (database, _) = blocked_outbox(None).await;

@@ -78,7 +78,7 @@ async fn is_encrypted(url: &str, admin: &Client) -> Result<[bool; 2], outbox::Er
     let session = connect(&session_options(url)).await?;
     let session_ssl =
         session.query_one("select ssl from pg_stat_ssl where pid = pg_backend_pid()", &[]).await?;
-    let started = Leader::connect(&session_options(url)).await?.start_stream(StreamStart::ReadOn).await?;
+    let started = Leader::connect(&session_options(url)).await?.start_stream(StreamStart::SameSlot).await?;
     let streams =
         "select ssl from pg_stat_ssl join pg_stat_replication using (pid) where state = 'streaming'";
     let stream = async || admin.query_opt(streams, &[]).await.unwrap().map(|row| row.get(0));
@@ -170,7 +170,7 @@ async fn replication_connection_rejects_an_untrusted_certificate() {
         let options = session_options(&format!("{url}?sslmode={mode}&sslrootcert={root}"));
         let mut leader = Leader::connect(&options).await.unwrap();
         install_certificate(&database, &authority("Coffee")).await;
-        let Err(outbox::Error::Stream(error)) = leader.start_stream(StreamStart::ReadOn).await else {
+        let Err(outbox::Error::Stream(error)) = leader.start_stream(StreamStart::SameSlot).await else {
             panic!("{mode}: not refused")
         };
         assert!(error.to_string().contains("certificate"), "{error}");

@@ -1,4 +1,4 @@
-//! Tests an upgrade beside running writers, and the check that an outbox is upgraded.
+//! Tests an upgrade while writers run, and the check that an outbox is upgraded.
 
 use futures::future::join_all;
 use outbox::{

@@ -21,7 +21,7 @@ const COMMITS: u32 = 25;
 /// The payload of the final notification, which the test sends to stop the count.
 const END: &str = "end";
 
-/// Starts a task that listens for wake-ups and counts those that arrive before [`END`].
+/// Starts a task that listens for wake-ups and counts the ones that arrive before [`END`].
 async fn count_notifications(database: &TestDatabase) -> JoinHandle<u128> {
     let (client, mut connection) = tokio_postgres::connect(&database.url, NoTls).await.unwrap();
     let mut messages = stream::poll_fn(move |context| connection.poll_message(context));

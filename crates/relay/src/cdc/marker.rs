@@ -79,13 +79,10 @@ impl Marker {
 
     /// Returns the error that ended the task. Until `close` is called, only a failure can end the task.
     async fn task_error(&mut self) -> Result<(), outbox::Error> {
-        match self.task.take() {
-            Some(task) => match task.await {
-                Ok(Err(error)) => Err(error),
-                Ok(Ok(())) | Err(_) => Err(outbox::Error::StreamEnded),
-            },
-            None => Err(outbox::Error::StreamEnded),
+        if let Some(task) = self.task.take() {
+            task.await.unwrap_or(Ok(()))?;
         }
+        Err(outbox::Error::StreamEnded)
     }
 }
 

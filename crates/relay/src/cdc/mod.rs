@@ -96,7 +96,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
         gauges: StreamGauges::new(&setup.source.name),
         leader: None,
         avoided: Avoided::default(),
-        next_start: StreamStart::Anew,
+        next_start: StreamStart::SameSlot,
         failed_start_lsn: None,
         tracker: Tracker::new(setup),
     };
@@ -116,10 +116,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
             }
         };
         stream.gauges.record_inactive();
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = stop.cancelled() => {}
-        }
+        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
     }
     stream.sweeper.close().await;
     stream.tracker.report
@@ -188,7 +185,7 @@ impl Stream<'_> {
         };
         if !leader.try_acquire().await? {
             self.setup.health.ready(self.setup.health_part());
-            self.next_start = StreamStart::Anew;
+            self.next_start = StreamStart::SameSlot;
             let drained = self.setup.mode == Mode::UntilDrained
                 && (leader.status().await?.paused || !leader.has_pending_up_to(i64::MAX).await?);
             self.leader = Some(leader);
@@ -204,7 +201,7 @@ impl Stream<'_> {
         };
         // If `next_start` asked for a new replication slot, that slot now exists. Do not recreate it in the next
         // attempt.
-        self.next_start = StreamStart::Anew;
+        self.next_start = StreamStart::SameSlot;
         let mut state = self.open(started).await?;
         let from = state.received_lsn;
         let exit = self.stream_changes(&leader, &mut state, stop).await;
@@ -247,14 +244,14 @@ impl Stream<'_> {
     }
 
     async fn open(&self, started: StartedStream) -> Result<StreamState, TurnError> {
-        let Setup { source, kafka, options, .. } = self.setup;
+        let Setup { kafka, options, .. } = self.setup;
         let mut producer =
             Producer::connect(kafka, &self.setup.client_id(), options.connect_timeout()).await?;
         partition_counts::check(kafka, |topic| producer.partitions(topic))?;
         producer.avoid(self.avoided.clone());
-        let StartedStream { changes, swept, epochs, .. } = started;
+        let StartedStream { changes, swept, epochs } = started;
         let received_lsn = changes.confirmed();
-        let marker = Marker::start(Marks::connect(&options.direct_session(source)).await?, received_lsn);
+        let marker = Marker::start(Marks::connect(&self.setup.direct_session()).await?, received_lsn);
         let metrics = BatchMetrics::new(self.setup);
         let now = Instant::now();
         Ok(StreamState {
@@ -561,10 +558,7 @@ impl Stream<'_> {
                 Err(error @ TurnError::Kafka(_)) => return Err(error),
                 Err(error) => self.tracker.failed(&error, false),
             };
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = stop.cancelled() => {}
-            }
+            stop.run_until_cancelled(tokio::time::sleep(pause)).await;
         }
         self.setup.health.ready(self.setup.health_part());
         self.tracker.log_recovery();

@@ -45,7 +45,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Repor
     // batch at a time, as the tutorial in `docs/shop/lab.md` does.
     let count =
         if setup.options.batch_size < BACKLOG_ROWS as usize { 1 } else { setup.source.workers.max(1) };
-    let replica = Arc::new(Replica::new(&setup.source.name, count, Arc::clone(&setup.unannounced_rows)));
+    let replica = Arc::new(Replica::new(setup, count));
     let (call_helpers, calls) = watch::channel(());
     let roles = std::iter::once(Role::Lead { call_helpers })
         .chain(std::iter::repeat_with(|| Role::Helper { calls: calls.clone() }));
@@ -136,12 +136,7 @@ impl Polling {
     /// Creates the strategy for a replica that has a single worker.
     pub(crate) fn single(setup: &Setup) -> Self {
         let role = Role::Lead { call_helpers: watch::Sender::new(()) };
-        Self::new(
-            setup,
-            Arc::new(Replica::new(&setup.source.name, 1, Arc::clone(&setup.unannounced_rows))),
-            0,
-            role,
-        )
+        Self::new(setup, Arc::new(Replica::new(setup, 1)), 0, role)
     }
 }
 

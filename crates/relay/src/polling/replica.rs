@@ -17,7 +17,7 @@ use outbox::{SHARDS, Session};
 use telemetry::{catalogue, metrics};
 use uuid::Uuid;
 
-use crate::presence::replica_name;
+use crate::{Setup, presence::replica_name};
 
 const ALL_SHARDS: Range<usize> = 0..SHARDS as usize;
 
@@ -34,14 +34,14 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new(source: &str, workers: usize, published: Arc<AtomicI64>) -> Self {
+    pub(super) fn new(setup: &Setup, workers: usize) -> Self {
         Self {
             id: Uuid::new_v4(),
-            source: source.to_owned(),
+            source: setup.source.name.clone(),
             failing: (0..workers).map(|_| AtomicBool::new(false)).collect(),
             warned: Once::new(),
             shards: Mutex::new(ALL_SHARDS),
-            published,
+            published: Arc::clone(&setup.unannounced_rows),
         }
     }
 
@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn shards_of_a_failing_worker_are_reassigned_to_the_other_worker() {
-        let replica = Replica::new("shop", 2, Arc::default());
+        let setup = Setup::new(crate::Source::new("shop", ""), messaging::KafkaOptions::new(""));
+        let replica = Replica::new(&setup, 2);
         assert_eq!(replica.slice(0), (0..32).collect::<Vec<_>>());
         replica.set_failing(1, true);
         assert_eq!(replica.slice(0), (0..64).collect::<Vec<_>>());

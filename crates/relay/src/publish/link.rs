@@ -187,13 +187,8 @@ impl KafkaLink {
         let Some(failure) = &outcome.failure else {
             self.batch_size.succeeded(producer.partitions_in_use());
             self.deadline_ms = self.options.send_deadline_ms;
-            refresh_unknown_topics(
-                &mut producer,
-                outcome,
-                &mut self.topics_refreshed_at,
-                self.options.connect_timeout(),
-            )
-            .await;
+            let timeout = self.options.connect_timeout();
+            refresh_unknown_topics(&mut producer, outcome, &mut self.topics_refreshed_at, timeout).await;
             return self.put_back(producer);
         };
         self.avoided = Some(producer.avoided());
@@ -235,8 +230,7 @@ pub(crate) async fn refresh_unknown_topics(
     refreshed_at: &mut Instant,
     timeout: Duration,
 ) {
-    let unknown = outcome.refused.iter().any(|(_, why)| *why == RefusedReason::UnknownTopic);
-    if !unknown || refreshed_at.elapsed() < TOPIC_REFRESH_INTERVAL {
+    if unknown_positions(outcome).next().is_none() || refreshed_at.elapsed() < TOPIC_REFRESH_INTERVAL {
         return;
     }
     *refreshed_at = Instant::now();

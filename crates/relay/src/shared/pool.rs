@@ -157,8 +157,13 @@ impl<T: Pooled> Pool<T> {
 }
 
 impl Pool<Client> {
-    /// Borrows a connection to the outbox that is specified in `options`.
-    pub(crate) async fn client(&self, options: &SessionOptions) -> Result<BorrowedClient<'_>, Error> {
+    /// Runs `work` on a connection to the outbox that is specified in `options`. An error or a cancellation closes the
+    /// connection, so that it cannot leave a transaction or a lock behind for the next borrower.
+    pub(crate) async fn with_client<T>(
+        &self,
+        options: &SessionOptions,
+        work: impl AsyncFnOnce(&mut Client) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let connect = async {
             if self.is_shared {
                 shared::connect(options).await
@@ -166,22 +171,10 @@ impl Pool<Client> {
                 outbox::connection::connect_for_relay(options).await
             }
         };
-        let (client, lease) = self.borrow(schema_of(&options.url).as_deref(), connect).await?;
-        Ok(BorrowedClient { client, lease, pool: self })
-    }
-}
-
-/// A borrowed connection. Dropping it without a call to [`Self::give_back`] closes it. An error or a cancellation
-/// therefore cannot leave a transaction or a lock behind for the next borrower.
-pub(crate) struct BorrowedClient<'p> {
-    pub(crate) client: Client,
-    lease: Lease,
-    pool: &'p Pool<Client>,
-}
-
-impl BorrowedClient<'_> {
-    pub(crate) fn give_back(self) {
-        self.pool.give_back(self.client, self.lease);
+        let (mut client, lease) = self.borrow(schema_of(&options.url).as_deref(), connect).await?;
+        let result = work(&mut client).await?;
+        self.give_back(client, lease);
+        Ok(result)
     }
 }
 

@@ -79,10 +79,9 @@ async fn next_list(
     pattern: &str,
 ) -> Result<BTreeSet<String>, outbox::Error> {
     ticks.tick().await;
-    let borrowed = setup.database.checks.client(&setup.direct_session()).await?;
-    let schemas = matching_schemas(&borrowed.client, pattern, Schemas::WithOutbox).await?;
-    borrowed.give_back();
-    Ok(schemas.into_iter().collect())
+    let schemas =
+        setup.with_client(async |client| matching_schemas(client, pattern, Schemas::WithOutbox).await);
+    Ok(schemas.await?.into_iter().collect())
 }
 
 /// Publishes one tenant until `stop` is cancelled, and then clears its readiness checks and gauges.

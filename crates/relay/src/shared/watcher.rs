@@ -10,6 +10,7 @@ use std::{
 
 use outbox::{
     Error, SessionOptions, Wake,
+    connection::{connect_for_relay, within},
     shared::{Sequence, moved_sequences},
 };
 use tokio::{
@@ -75,16 +76,13 @@ impl Watcher {
         }
         let client = match kept.take().filter(|client| !client.is_closed()) {
             Some(client) => client,
-            None => outbox::connection::connect_for_relay(options).await?,
+            None => connect_for_relay(options).await?,
         };
 
         // An outbox's worker and its timers usually wait for the same change, so read that sequence once.
         let distinct: HashSet<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
         let sequences: Vec<Sequence> = distinct.into_iter().collect();
-        let limit = options.connect_timeout;
-        let moved = timeout(limit, moved_sequences(&client, &sequences))
-            .await
-            .map_err(|_| Error::Silent(limit))??;
+        let moved = within(options.connect_timeout, moved_sequences(&client, &sequences)).await?;
         *kept = Some(client);
 
         let unchanged: HashSet<Sequence> = sequences

@@ -103,21 +103,14 @@ impl From<Expressions> for Mapping {
     fn from(expressions: Expressions) -> Self {
         let Expressions { key, topic, payload, id, event_type, headers, pending, order_by, done } =
             expressions;
-        let mut mapping =
-            Self::new(key.unwrap_or_default(), topic.unwrap_or_default(), payload.unwrap_or_default());
-        (mapping.id, mapping.event_type, mapping.headers) = (id, event_type, headers);
-        (mapping.pending, mapping.order_by, mapping.done) = (pending, order_by, done);
-        mapping
+        let [key, topic, payload] = [key, topic, payload].map(Option::unwrap_or_default);
+        Self { key, topic, payload, id, event_type, headers, pending, order_by, done }
     }
 }
 
 /// Runs `outbox-publisher bridge`.
-///
-/// # Errors
-/// Returns an error if the settings, the table or the mapping are unsuitable, or if a statement fails.
 pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> {
-    settings.validate()?;
-    let settings = settings.expand_patterns(outbox::shared::Schemas::All).await?;
+    let settings = settings.expand_patterns().await?;
     let (name, source) = select_source(&settings, options.source.as_deref())?;
     let mut source = source.clone();
     if let Some(schema) = &options.schema {
@@ -176,10 +169,9 @@ pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> 
     };
     let Remarks { objections, hints } = review_mapping(&mut client, bridge.table(), &mapping).await?;
     // A connector's records must keep their headers.
-    hints
-        .iter()
-        .filter(|_| connector.is_none())
-        .for_each(|hint| print_progress(format_args!("hint: {hint}")));
+    if connector.is_none() {
+        hints.iter().for_each(|hint| print_progress(format_args!("hint: {hint}")));
+    }
     if !options.dry_run {
         objections.iter().for_each(|objection| print_progress(format_args!("warning: {objection}")));
     }
@@ -188,11 +180,8 @@ pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> 
         print_line(bridge.sql(&mut client, &mapping).await?);
         if let Some(connector) = &connector {
             let unbridged = tables::unbridged(&client, connector, bridge.table()).await?;
-            let steps = handover::steps(
-                connector,
-                &unbridged,
-                "RESULT OF pg_current_wal_insert_lsn() AFTER THE COMMIT",
-            );
+            let lsn = "RESULT OF pg_current_wal_insert_lsn() AFTER THE COMMIT";
+            let steps = handover::steps(connector, &unbridged, lsn);
             steps.lines().for_each(|line| print_line(format_args!("-- {line}")));
         }
         return Ok(());
@@ -220,12 +209,8 @@ pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> 
         ));
     }
     if let Some(connector) = &connector {
-        handover::print_steps(
-            &client,
-            connector,
-            &tables::unbridged(&client, connector, bridge.table()).await?,
-        )
-        .await?;
+        let unbridged = tables::unbridged(&client, connector, bridge.table()).await?;
+        handover::print_steps(&client, connector, &unbridged).await?;
     }
     Ok(())
 }
@@ -244,7 +229,7 @@ async fn connector_mapping(
 }
 
 fn print_installed(table: &str, mapping: &Mapping, installed: Installed) {
-    let Installed { copied, remapped, left_pending, .. } = installed;
+    let Installed { copied, remapped, left_pending } = installed;
     print_line(format_args!("{table} is bridged: each new row is appended to Brew's outbox"));
     match mapping.done {
         Some(_) => print_line(format_args!("copied {copied} pending row(s), and any that arrived meanwhile")),

@@ -43,7 +43,8 @@ pub(super) fn mapping(options: &RouterOptions, columns: &Columns) -> Result<Mapp
     let router = Router { options, columns };
     let key = router.column(&options.fields.key)?;
     let key = SqlConverter::new(options.key_converter, "key.converter")?.text(key)?;
-    let mut mapping = Mapping::new(key, router.topic()?, router.payload()?);
+    let mut mapping =
+        Mapping { key, topic: router.topic()?, payload: router.payload()?, ..Mapping::default() };
 
     let headers = SqlConverter::new(options.header_converter, "header.converter")?;
     mapping.id = Some(headers.text(router.column(&options.fields.id)?)?);

@@ -116,7 +116,7 @@ pub(crate) async fn compare(
     let Inspected { found, client } = inspected;
     let source = &settings.connectors[name];
     let kafka = &settings.kafka;
-    let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
+    let timeout = settings.relay.connect_timeout();
     let sampled: BTreeSet<String> = found.topics().collect();
     let pattern = topic_pattern(source);
     let is_routed = |topic: &str| {
@@ -217,14 +217,8 @@ async fn read_tail(
     let Some((partition, range)) = filled.max_by_key(|(_, range)| range.end - range.start) else {
         return Ok(Vec::new());
     };
-    let tail = messaging::reader::read_from(
-        kafka,
-        topic,
-        (partition, range.end - TAIL_OFFSETS),
-        TAIL_BYTES,
-        timeout,
-    )
-    .await?;
+    let start = (partition, range.end - TAIL_OFFSETS);
+    let tail = messaging::reader::read_from(kafka, topic, start, TAIL_BYTES, timeout).await?;
 
     let is_from_connector = |record: &Received| match record.header(CONNECTOR_HEADER) {
         _ if sent_id(record).is_empty() => false,

@@ -44,11 +44,8 @@ pub(super) struct SampledTable {
 impl Inspection {
     /// The topics of the sampled rows.
     pub(crate) fn topics(&self) -> impl Iterator<Item = String> {
-        self.tables
-            .iter()
-            .flat_map(|table| &table.events)
-            .flat_map(|event| &event.record)
-            .map(|record| record.topic.clone())
+        let events = self.tables.iter().flat_map(|table| &table.events);
+        events.flat_map(|event| &event.record).map(|record| record.topic.clone())
     }
 }
 
@@ -173,11 +170,9 @@ pub(crate) async fn check_start(settings: &Settings) -> Result<(), Error> {
                 if !found.is_taken_over {
                     require_mappable(name, &found)?;
                 }
-                found
-                    .warnings
-                    .iter()
-                    .chain(&found.problems)
-                    .for_each(|text| tracing::warn!(source = name, "{text}"));
+                for text in found.warnings.iter().chain(&found.problems) {
+                    tracing::warn!(source = name, "{text}");
+                }
             }
         }
     }

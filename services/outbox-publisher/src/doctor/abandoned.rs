@@ -1,8 +1,11 @@
 //! Reports another outbox in a source's database if it has pending rows and no publisher.
 
 use database::ConnectionString;
-use outbox::{Error, SessionOptions, connection::connect_as, replicas::observe_replicas};
-use tokio::time::timeout;
+use outbox::{
+    Error, SessionOptions,
+    connection::{connect_as, within},
+    replicas::observe_replicas,
+};
 use tokio_postgres::types::Type;
 
 use super::{connections::APPLICATION, flow::LATE_SECONDS, report::Report};
@@ -39,8 +42,7 @@ pub(super) async fn check(settings: &Settings, report: &mut Report) {
 
         report.subject = settings.subject(name);
         let limit = settings.direct_session(source).keepalive;
-        let result = timeout(limit, check_database(settings, source, report)).await;
-        if let Err(error) = result.unwrap_or(Err(Error::Silent(limit))) {
+        if let Err(error) = within(limit, check_database(settings, source, report)).await {
             let found = format!("cannot check the database's other outboxes: {}", telemetry::chain(&error));
             report.warning(found, UNCHECKED_FIX);
         }

@@ -31,7 +31,7 @@ pub(super) async fn check(
     }
     let name = texts(client, "select outbox_source_name()").await?.concat();
     let topic = events::topic::progress(&name);
-    let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
+    let timeout = settings.relay.connect_timeout();
     // Do not report a missing topic or an unreachable broker here, because `kafka::check` reports them later.
     let Ok(ends) = admin::offsets(&settings.kafka, &topic, timeout).await else { return Ok(topic) };
     for (lane, range) in ends.into_iter().enumerate() {

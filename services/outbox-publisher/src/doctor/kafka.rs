@@ -13,7 +13,7 @@ use crate::settings::Settings;
 const MIN_RETENTION: Duration = Duration::from_secs(3600);
 
 pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report: &mut Report) {
-    let (kafka, timeout) = (&settings.kafka, Duration::from_millis(settings.relay.connect_timeout_ms));
+    let (kafka, timeout) = (&settings.kafka, settings.relay.connect_timeout());
     let existing = match admin::topics(kafka, timeout).await {
         Ok(existing) => existing,
         Err(error) => {
@@ -94,17 +94,14 @@ async fn check_settings(settings: &Settings, name: &str, timeout: Duration, repo
     };
     let may_repeat = settings.sources.values().any(|source| source.delivery == Delivery::AtLeastOnce);
     if found.is_compacted && may_repeat {
-        report.warning(
-            format_args!("topic {name} is compacted, and a frozen publisher can leave a key on an old event"),
-            match settings.connectors.is_empty() {
-                true => {
-                    "set delivery = \"exactly-once\" for its outbox, or run `brewctl outbox verify` regularly"
-                }
-                false => {
-                    "run one replica in connector mode, which cannot repair that (docs/outbox/guarantees.md)"
-                }
-            },
-        );
+        let found =
+            format!("topic {name} is compacted, and a frozen publisher can leave a key on an old event");
+        let fix = if settings.connectors.is_empty() {
+            "set delivery = \"exactly-once\" for its outbox, or run `brewctl outbox verify` regularly"
+        } else {
+            "run one replica in connector mode, which cannot repair that (docs/outbox/replace-debezium.md#guarantees)"
+        };
+        report.warning(found, fix);
     }
     if found.max_request_bytes < kafka.max_message_bytes {
         report.warning(

@@ -28,7 +28,7 @@ use futures::future::join_all;
 use outbox::admin::finding::{self, Finding, Level};
 
 use crate::{
-    progress::{PROGRESS_EVERY, Progress},
+    progress::{self, PROGRESS_EVERY},
     settings::{IGNORED_BROKERS_FIX, Settings},
 };
 use connection_fix::connection_fix;
@@ -61,7 +61,7 @@ pub struct Args {
 pub async fn check(
     settings: Result<Settings, settings::Error>,
     topics: &[String],
-    on_progress: impl Fn(Progress) + Sync,
+    on_progress: impl Fn(String) + Sync,
 ) -> finding::Report {
     let mut report = Report::default();
     report.subject = "settings".to_owned();
@@ -82,7 +82,7 @@ pub async fn check(
 async fn check_servers(
     settings: &Settings,
     topics: &[String],
-    on_progress: &(dyn Fn(Progress) + Sync),
+    on_progress: &(dyn Fn(String) + Sync),
     report: &mut Report,
 ) {
     let mut topics = topics.iter().chain(settings.kafka.topic_partitions.keys()).cloned().collect();
@@ -112,7 +112,7 @@ pub(crate) async fn problems_of(settings: &Settings, name: &str) -> Vec<Finding>
     let mut checker = Checker::new(settings);
     checker.check(&outbox).await;
 
-    let mut results = checker.finish();
+    let mut results = checker.results;
     kafka::check(settings, &results.topics, &mut results.report).await;
     let mut findings = results.report.finish().findings;
     findings.retain(|finding| finding.level == Level::Problem);
@@ -124,16 +124,13 @@ pub(crate) async fn problems_of(settings: &Settings, name: &str) -> Vec<Finding>
 async fn check_outboxes(
     settings: &Settings,
     topics: &mut BTreeSet<String>,
-    on_progress: &(dyn Fn(Progress) + Sync),
+    on_progress: &(dyn Fn(String) + Sync),
     report: &mut Report,
 ) {
     let outboxes = list_outboxes(settings, report).await;
     let total = outboxes.len();
     let checked = AtomicUsize::new(0);
-    let count = || {
-        let done = checked.fetch_add(1, Relaxed) + 1;
-        Progress { verb: "checked", done, total }.report_if_due(on_progress);
-    };
+    let count = || progress::report("checked", checked.fetch_add(1, Relaxed) + 1, total, on_progress);
     // A few outboxes are checked one after the other.
     let parts = outboxes.chunks(total.div_ceil(CHECKERS).max(PROGRESS_EVERY));
     let checks: Vec<_> = parts.map(|part| check_each(settings, part, &count)).collect();
@@ -165,7 +162,7 @@ async fn check_each(settings: &Settings, outboxes: &[Outbox], on_checked: &(dyn 
         checker.check(outbox).await;
         on_checked();
     }
-    checker.finish()
+    checker.results
 }
 
 #[cfg(test)]

@@ -25,11 +25,9 @@ pub(super) async fn list_outboxes(settings: &Settings, report: &mut Report) -> V
                     .warning("no schema that matches the pattern has an outbox", "outbox-publisher migrate");
             }
             Ok(found) => {
-                outboxes.extend(found.into_iter().map(|(name, source)| Outbox {
-                    name,
-                    source,
-                    pattern: pattern.clone(),
-                }));
+                for (name, source) in found {
+                    outboxes.push(Outbox { name, source, pattern: pattern.clone() });
+                }
             }
             Err(error) => report.problem(telemetry::chain(&error), connection_fix(&error)),
         }

@@ -46,7 +46,7 @@ pub(super) struct Checker<'s> {
     settings: &'s Settings,
     /// The connections to the previous outbox.
     connections: Option<Connections>,
-    results: Results,
+    pub(super) results: Results,
 }
 
 #[derive(Default)]
@@ -64,10 +64,6 @@ impl<'s> Checker<'s> {
         Self { settings, connections: None, results: Results::default() }
     }
 
-    pub(super) fn finish(self) -> Results {
-        self.results
-    }
-
     pub(super) async fn check(&mut self, outbox: &Outbox) {
         let problems_before = self.results.report.problem_count();
         self.results.report.subject = self.settings.subject(&outbox.name);
@@ -81,7 +77,7 @@ impl<'s> Checker<'s> {
             self.connections = Some(connections);
             Ok(())
         };
-        if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
+        if let Err(error) = outbox::connection::within(limit, checks).await {
             self.results.report.problem(telemetry::chain(&error), connection_fix(&error));
         }
         if self.results.report.problem_count() > problems_before {

@@ -40,11 +40,10 @@ impl Report {
 
     /// Records `drift` as a problem, or as a warning if it is harmless.
     pub(super) fn drift(&mut self, drift: &Drift) {
-        self.push(
-            if drift.is_harmless { Level::Warning } else { Level::Problem },
-            drift,
-            Some(drift.fix.as_str().into()),
-        );
+        match drift.is_harmless {
+            true => self.warning(drift, &drift.fix),
+            false => self.problem(drift, &drift.fix),
+        }
     }
 
     /// Records a finding of another program under the current subject.

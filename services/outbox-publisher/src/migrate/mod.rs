@@ -11,15 +11,13 @@ use outbox::{
     bridge::RepairedBridge,
     drift::Part,
     install::{self, adopt},
-    shared::Schemas,
 };
 use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
 use crate::{
-    Error, Progress,
     names::{self, has_outbox, new_outbox_name},
-    neighbours,
+    neighbours, progress,
     settings::{DEFAULT_SOURCE, Settings, SourceSettings},
 };
 pub use args::Args;
@@ -54,14 +52,14 @@ pub struct Report {
     pub warnings: Vec<String>,
     /// The script of `--sql`.
     pub script: Option<String>,
-    /// What was done to each outbox, and which differences remain.
+    /// The changes to each outbox, and the drift that remains.
     pub results: Vec<Advice>,
     /// Why the command has failed, with one paragraph for each source that was not migrated.
     pub failure: Option<Advice>,
 }
 
 /// Runs `migrate`. With many outboxes, it calls `on_progress` from time to time.
-pub async fn run(settings: Settings, args: &Args, on_progress: impl Fn(Progress) + Sync) -> Report {
+pub async fn run(settings: Settings, args: &Args, on_progress: impl Fn(String) + Sync) -> Report {
     let mut report = Report::default();
     for (name, source) in &settings.sources {
         let url = source.url.expose_secret().parse::<ConnectionString>();
@@ -79,7 +77,7 @@ pub async fn run(settings: Settings, args: &Args, on_progress: impl Fn(Progress)
         }
         return report;
     }
-    let settings = match list_outboxes(settings).await {
+    let settings = match settings.expand_patterns().await {
         Ok(settings) => settings,
         Err(error) => return Report { failure: Some(telemetry::chain(&error).into()), ..report },
     };
@@ -93,16 +91,10 @@ pub async fn run(settings: Settings, args: &Args, on_progress: impl Fn(Progress)
         let mut migrator = Migrator { settings: &settings, args, name, results: &mut report.results };
         let failure = migrator.migrate().await.unwrap_or_else(|error| Some(telemetry::chain(&error)));
         failures.extend(failure.map(|why| format!("sources.{name}: {why}")));
-        Progress { verb: "finished", done: position + 1, total: settings.sources.len() }
-            .report_if_due(&on_progress);
+        progress::report("finished", position + 1, settings.sources.len(), &on_progress);
     }
     report.failure = (!failures.is_empty()).then(|| failures.join("\n").into());
     report
-}
-
-async fn list_outboxes(settings: Settings) -> Result<Settings, Error> {
-    settings.validate()?;
-    settings.expand_patterns(Schemas::All).await
 }
 
 /// Returns the script for the first source.

@@ -1,4 +1,4 @@
-//! The drift check compares the outbox and the inbox with what the migrations install.
+//! The drift check compares the outbox and the inbox with their expected definitions.
 
 use testkit::{TestDatabase, http_get, until};
 
