@@ -7,7 +7,7 @@ mod step_log;
 
 use std::{process::ExitCode, time::Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use local_dev::{
     local::{self, State},
     profile::Profile,
@@ -39,9 +39,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(order_service) = &args.order_service {
         return stack::run(&args.login.server(order_service)?).await;
     }
-    if args.batch_size > args.count {
-        bail!("--batch-size must not exceed --count");
-    }
+    ensure!(args.batch_size <= args.count, "--batch-size must not exceed --count");
     let began = Instant::now();
     let profile = Profile::named("demo");
     let (log, setting, findings) =
@@ -69,24 +67,17 @@ async fn crash_publisher(state: &State, args: &Args, log: &mut StepLog) -> anyho
     let (count, batch) = (i64::from(args.count), i64::from(args.batch_size));
     steps::prepare_servers(state).await?;
     steps::run_service(state, args.count).await?;
+    let orders = steps::db_count(state).await?;
     log.check(
         format!("place {count} orders through gRPC; count orders"),
-        steps::db_count(state).await?,
+        orders,
         &count,
         "orders are stored",
     );
-    log.check(
-        "count outbox rows",
-        steps::outbox_count(state).await?,
-        &count,
-        "each order commits with its event",
-    );
-    log.check(
-        "count pending rows",
-        steps::outbox_pending(state).await?,
-        &count,
-        "placing an order does not need Kafka",
-    );
+    let rows = steps::outbox_count(state).await?;
+    log.check("count outbox rows", rows, &count, "each order commits with its event");
+    let pending = steps::outbox_pending(state).await?;
+    log.check("count pending rows", pending, &count, "placing an order does not need Kafka");
 
     let crash =
         steps::chaos_kill_publisher(state, args.batch_size, &steps::Delivery::default(), false).await?;
@@ -98,14 +89,10 @@ async fn crash_publisher(state: &State, args: &Args, log: &mut StepLog) -> anyho
         &format!("{batch} sent, crashed"),
         "records are sent before rows are marked",
     );
-    log.check(
-        "count pending rows",
-        steps::outbox_pending(state).await?,
-        &count,
-        "the interrupted batch is still pending",
-    );
+    let pending = steps::outbox_pending(state).await?;
+    log.check("count pending rows", pending, &count, "the interrupted batch is still pending");
 
-    let run = steps::run_publisher(state, None, &steps::Delivery::default(), false).await?.must_succeed()?;
+    let run = steps::run_publisher(state, None, &steps::Delivery::default(), false).await?;
     log.check(
         "run a publisher until nothing is pending",
         format!("{} sent", run.starting_with("PUB ")),
@@ -113,14 +100,15 @@ async fn crash_publisher(state: &State, args: &Args, log: &mut StepLog) -> anyho
         "no event is lost: pending rows are sent again",
     );
     log.check("count pending rows", steps::outbox_pending(state).await?, &0, "the outbox is drained");
+    let records: i64 = steps::end_offsets(state).await?.iter().sum();
     log.check(
         "count records in Kafka",
-        steps::end_offsets(state, events::topic::ORDERS).await?.iter().sum::<i64>(),
+        records,
         &(count + batch),
         "at least once: the crash left duplicates",
     );
 
-    let run = steps::run_consumer(state, false).await?.must_succeed()?;
+    let run = steps::run_consumer(state, false).await?;
     let sums = run.lines.last().cloned().context("the consumer printed nothing")?;
     log.check(
         "run inventory-service over the topic",

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
-use local_dev::service_command;
+use local_dev::{local::free_port, service_command};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -15,6 +15,19 @@ use tokio::process::{Child, Command};
 pub(crate) fn shop_partitions() -> (&'static str, String) {
     let count = std::env::var("BREW__KAFKA__PARTITIONS").unwrap_or_else(|_| PARTITIONS.to_string());
     ("BREW__KAFKA__TOPIC_PARTITIONS", events::topic::ALL.map(|topic| format!("{topic}={count}")).join(","))
+}
+
+pub(crate) fn free_address() -> anyhow::Result<String> {
+    Ok(format!("127.0.0.1:{}", free_port()?))
+}
+
+/// Runs a one-off command of the service `name`, such as its migrations.
+pub(crate) async fn run_once(name: &str, arguments: &[&str], setting: (&str, String)) -> anyhow::Result<()> {
+    let mut command = service_command(name)?;
+    command.args(arguments).env(setting.0, setting.1).stdout(Stdio::null());
+    let end = command.status().await.with_context(|| format!("failed to run {name}"))?;
+    ensure!(end.success(), "{name} {} exited with {end}", arguments.join(" "));
+    Ok(())
 }
 
 /// A running service. Dropping it kills the process.

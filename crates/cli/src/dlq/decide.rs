@@ -64,17 +64,22 @@ impl Decision {
     }
 }
 
-/// The objections that the operator has overruled.
-pub(super) struct Waivers {
-    pub(super) out_of_order: bool,
-    pub(super) even_if_pruned: bool,
+#[derive(Args)]
+pub(crate) struct Redrive {
+    #[command(flatten)]
+    decision: Decision,
+    #[command(flatten)]
+    force: Force,
+    /// Redrive events although the consumer has not held their keys, which have newer records.
+    #[arg(long)]
+    out_of_order: bool,
+    /// Redrive old events although a consumer may have applied them, and pruned their ids since.
+    #[arg(long)]
+    even_if_pruned: bool,
 }
 
-pub(super) async fn redrive(
-    decision: Decision,
-    force: Force,
-    Waivers { out_of_order, even_if_pruned }: Waivers,
-) -> anyhow::Result<ExitCode> {
+pub(super) async fn redrive(args: Redrive) -> anyhow::Result<ExitCode> {
+    let Redrive { decision, force, out_of_order, even_if_pruned } = args;
     let selected = decision.open().await?;
     for Selected { entries, queue } in &selected {
         force.check(async { Ok(compaction_objection(queue, entries).await?) }).await?;

@@ -9,7 +9,6 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::force::Force;
 use selector::QueueSelector;
 
 #[derive(Subcommand)]
@@ -29,18 +28,7 @@ pub(crate) enum Command {
     ///
     /// Consumers skip any event that they have already applied. A reader without an inbox sees a duplicate.
     #[command(alias = "retry")]
-    Redrive {
-        #[command(flatten)]
-        decision: decide::Decision,
-        #[command(flatten)]
-        force: Force,
-        /// Redrive events although the consumer has not held their keys, which have newer records.
-        #[arg(long)]
-        out_of_order: bool,
-        /// Redrive old events although a consumer may have applied them, and pruned their ids since.
-        #[arg(long)]
-        even_if_pruned: bool,
-    },
+    Redrive(decide::Redrive),
     /// Discard dead letters permanently and unblock their aggregates.
     #[command(alias = "skip")]
     Discard(decide::Decision),
@@ -52,9 +40,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { selector, json } => inspect::list(&selector, json).await,
         Command::Show(args) => inspect::show(args).await,
-        Command::Redrive { decision, force, out_of_order, even_if_pruned } => {
-            decide::redrive(decision, force, decide::Waivers { out_of_order, even_if_pruned }).await
-        }
+        Command::Redrive(args) => decide::redrive(args).await,
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,
     }

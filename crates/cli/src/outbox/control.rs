@@ -97,12 +97,8 @@ pub(super) async fn mode(requested: Option<ModeArg>, change: &Change) -> anyhow:
 }
 
 pub(super) async fn rename(name: &str, change: &Change) -> anyhow::Result<ExitCode> {
-    let previous = outbox::admin::rename(
-        &mut change.selector.open_to_change().await?,
-        name,
-        change.attribution.decider(),
-    )
-    .await?;
+    let mut client = change.selector.open_to_change().await?;
+    let previous = outbox::admin::rename(&mut client, name, change.attribution.decider()).await?;
     if previous == name {
         line(format_args!("{name} (unchanged)"));
     } else {
@@ -113,22 +109,16 @@ pub(super) async fn rename(name: &str, change: &Change) -> anyhow::Result<ExitCo
 }
 
 pub(super) async fn enable_binary(change: &Change) -> anyhow::Result<ExitCode> {
-    let changed = outbox::admin::enable_binary(
-        &mut change.selector.open_to_change().await?,
-        change.attribution.decider(),
-    )
-    .await?;
+    let mut client = change.selector.open_to_change().await?;
+    let changed = outbox::admin::enable_binary(&mut client, change.attribution.decider()).await?;
     line(if changed { "binary payloads are now enabled" } else { "binary payloads were already enabled" });
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) async fn prune_adopted(change: &Change) -> anyhow::Result<ExitCode> {
     change.attribution.require_reason(false)?;
-    let changed = outbox::install::adopt::allow_pruning(
-        &mut change.selector.open_to_change().await?,
-        change.attribution.decider(),
-    )
-    .await?;
+    let mut client = change.selector.open_to_change().await?;
+    let changed = outbox::install::adopt::allow_pruning(&mut client, change.attribution.decider()).await?;
     line(if changed {
         "adopted rows will now be pruned like any others"
     } else {

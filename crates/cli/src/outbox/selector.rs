@@ -72,13 +72,10 @@ impl OutboxSelector {
         let mut options = self.databases.target.advisor().shared();
         let name = self.of.as_ref().or(self.databases.source.as_ref());
         options.extend(name.map(|name| format!(" --of {}", shell_word(name))));
-        let database = self.advised_url().and_then(|url| Database::at(&url).ok());
+        let url = self.databases.outbox_url().filter(|_| self.of.is_none());
+        let database = url.and_then(|url| Database::at(&url).ok());
         options.extend(database.map(|database| format!(" --url {}", url_word(&database))));
         options.trim_start().to_owned()
-    }
-
-    fn advised_url(&self) -> Option<String> {
-        self.databases.outbox_url().filter(|_| self.of.is_none())
     }
 
     /// Returns `brewctl outbox SUBCOMMAND` for this outbox.
@@ -94,7 +91,7 @@ impl OutboxSelector {
     pub(super) async fn one(&self) -> anyhow::Result<Database> {
         let known = self.known().await?;
         let Some(name) = &self.of else {
-            let option = if self.advised_url().is_some() { "?schema= in --url" } else { "--of" };
+            let option = if self.databases.outbox_url().is_some() { "?schema= in --url" } else { "--of" };
             return Ok(known.select(None, option)?);
         };
 

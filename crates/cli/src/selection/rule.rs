@@ -47,7 +47,7 @@ pub(super) enum Choice {
     /// At the URL of `--url`, `BREW_INBOX_URL` or `BREW_OUTBOX_URL`.
     Url(String),
     Config,
-    /// At `DATABASE_URL`, which can also name only the shop's server.
+    /// At `DATABASE_URL`, which may name only the shop's server.
     DatabaseUrl(String),
     /// Step 6.
     Fallback,

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use database::{ConnectionString, urls::url_from_environment};
-use local_dev::{dev::Running, profile::Addresses};
+use local_dev::{dev::Running, local::State};
 use operations::{Database, Databases, advice::Advisor};
 use telemetry::output::{note, printable};
 
@@ -74,8 +74,8 @@ impl Selector {
     }
 
     async fn fall_back(&self) -> anyhow::Result<Databases> {
-        if let Some(shop) = Addresses::find(&self.target.profile)? {
-            let servers = shop.into_servers()?;
+        if let Some(shop) = State::found(&self.target.profile)? {
+            let servers = shop.servers()?;
             refuse_fallback(&servers.postgres)?;
             return Ok(Databases::Shop(shop_databases(&servers, 0)?));
         }

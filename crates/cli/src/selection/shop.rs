@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::future::join_all;
-use local_dev::profile::{Addresses, Profile, shop_servers};
+use local_dev::{local::State, profile::Profile};
 use operations::{
     Database, Databases,
     shop::{DATABASES, SERVICES, Servers},
@@ -85,14 +85,14 @@ pub(super) fn shop_databases(servers: &Servers, default: usize) -> anyhow::Resul
 /// Returns the database at `url` if it has Brew's tables. If it is one of the shop's, the shop's other databases
 /// follow it. A database without Brew's tables only tells which server has the shop.
 pub(super) async fn databases_at(url: &str, profile: &Profile) -> anyhow::Result<Databases> {
-    let shop_url = Addresses::find(profile)?.and_then(|addresses| addresses.postgres);
-    let is_shop_server = shop_url.is_some_and(|shop_url| is_same_server(&shop_url, url));
+    let shop = State::found(profile)?.unwrap_or_default();
+    let is_shop_server = shop.postgres_url().is_ok_and(|shop_url| is_same_server(shop_url, url));
     let mut default = 0;
     match operations::connect(url).await {
         Ok(client) => match contents(&client).await? {
             Contents::Shop(service) if is_shop_server => {
-                let mut all = shop_databases(&shop_servers(profile)?, service)?;
-                if Addresses::from_environment().is_none() {
+                let mut all = shop_databases(&shop.servers()?, service)?;
+                if !shop.from_environment {
                     url.clone_into(&mut all[0].url);
                 }
                 return Ok(Databases::Shop(all));
@@ -105,7 +105,7 @@ pub(super) async fn databases_at(url: &str, profile: &Profile) -> anyhow::Result
                     );
                 }
                 anyhow::ensure!(
-                    is_shop_server && has_shop(&client, &shop_servers(profile)?).await?,
+                    is_shop_server && has_shop(&client, &shop.servers()?).await?,
                     "DATABASE_URL has no outbox or inbox; install them with `brewctl migrate --inbox`"
                 );
             }
@@ -120,7 +120,7 @@ pub(super) async fn databases_at(url: &str, profile: &Profile) -> anyhow::Result
             }
         }
     }
-    let servers = shop_servers(profile)?;
+    let servers = shop.servers()?;
     let checks = DATABASES[..SERVICES.len()].iter().map(|name| refuse_foreign_database(&servers, name));
     // Wait for every check, so that the error always names the same database.
     join_all(checks).await.into_iter().collect::<anyhow::Result<()>>()?;

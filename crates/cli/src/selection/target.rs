@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use anyhow::{Context, anyhow};
 use local_dev::{
     dev::Running,
-    profile::{Addresses, DEFAULT_PROFILE, Profile},
+    local::State,
+    profile::{DEFAULT_PROFILE, Profile},
 };
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{Database, Databases, advice::Advisor, shop::SERVICES};
@@ -48,10 +49,10 @@ impl Target {
         let is_dev = databases.all().first().is_some_and(|database| Some(&database.url) == dev.url.as_ref());
 
         // `--source` selects one of the shop's databases alone.
-        let shop_url =
-            Addresses::find(&self.profile)?.and_then(|addresses| addresses.postgres).unwrap_or_default();
+        let shop = State::found(&self.profile)?.unwrap_or_default();
+        let shop_url = shop.postgres_url().unwrap_or_default();
         let is_service =
-            |one: &Database| SERVICES.contains(&one.name.as_str()) && is_same_server(&one.url, &shop_url);
+            |one: &Database| SERVICES.contains(&one.name.as_str()) && is_same_server(&one.url, shop_url);
         let is_shop = databases.is_shop() || databases.all().iter().any(is_service);
         self.kafka_or(is_shop, dev.brokers.filter(|_| is_dev))
     }
@@ -62,7 +63,7 @@ impl Target {
 
     fn kafka_or(&self, for_shop: bool, fallback: Option<String>) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, client } = self.settings()?.kafka;
-        let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);
+        let shop = State::found(&self.profile)?.unwrap_or_default().brokers().ok().map(str::to_owned);
         let given = std::env::var("KAFKA_BROKERS").ok();
         let brokers = match (&self.config, for_shop) {
             (Some(_), _) => brokers.or(given),

@@ -1,9 +1,10 @@
 //! The results of a self-test, and their output.
 
+use std::process::ExitCode;
+
 use serde_json::json;
 use telemetry::output::{line, table, verdict};
 
-/// The result of one check.
 pub(super) struct Check {
     name: &'static str,
     /// `Ok` describes what the check found. `Err` describes the problem and how to fix it.
@@ -38,22 +39,24 @@ impl Check {
     }
 }
 
-pub(super) fn show(checks: &[Check], as_json: bool) -> anyhow::Result<()> {
+/// Prints the results. The exit code is 0 if all checks have passed, and 1 otherwise.
+pub(super) fn report(checks: &[Check], as_json: bool) -> anyhow::Result<ExitCode> {
+    let failed = checks.iter().filter(|check| !check.passed()).count();
     if as_json {
         let to_json =
             |check: &Check| json!({ "check": check.name, "holds": check.passed(), "found": check.text() });
         line(serde_json::to_string_pretty(&checks.iter().map(to_json).collect::<Vec<_>>())?);
-        return Ok(());
+    } else {
+        let mut table = table();
+        table.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
+        table.set_header(["", "check", "result"]);
+        for check in checks {
+            table.add_row([if check.passed() { "✓" } else { "✗" }, check.title(), check.text()]);
+        }
+        line(table);
+
+        let summary = if failed == 0 { "all checks passed".to_owned() } else { format!("{failed} failed") };
+        line(verdict(&format!("selftest: {summary}"), failed == 0));
     }
-    let mut table = table();
-    table.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
-    table.set_header(["", "check", "result"]);
-    for check in checks {
-        table.add_row([if check.passed() { "✓" } else { "✗" }, check.title(), check.text()]);
-    }
-    line(table);
-    let failed = checks.iter().filter(|check| !check.passed()).count();
-    let summary = if failed == 0 { "all checks passed".to_owned() } else { format!("{failed} failed") };
-    line(verdict(&format!("selftest: {summary}"), failed == 0));
-    Ok(())
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

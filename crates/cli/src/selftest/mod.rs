@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use telemetry::output::note;
 
-use check::{Check, show};
+use check::{Check, report};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -30,7 +30,6 @@ pub(crate) struct Args {
     writer: Vec<String>,
 }
 
-/// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut checks = database::check(&args.url).await?;
     let outbox_is_valid = checks.iter().all(Check::passed);
@@ -42,6 +41,5 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some(_) => note("the writer was not run: fix the outbox first"),
         None => {}
     }
-    show(&checks, args.json)?;
-    Ok(if checks.iter().all(Check::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    report(&checks, args.json)
 }

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use local_dev::profile::{Profile, shop_servers};
+use local_dev::{local::State, profile::Profile};
 use operations::{
     shop::reconcile::{self, Item, Report},
     timestamp,
@@ -38,7 +38,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     args.attribution.require_reason(args.dry_run)?;
-    let servers = shop_servers(&args.profile)?;
+    let servers = State::running(&args.profile)?.servers()?;
     if !reconcile::has_provider(&servers).await? {
         note(
             "the sandbox provider's database is not on this server; compare your provider's records yourself",

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use local_dev::profile::{Profile, shop_servers};
+use local_dev::{local::State, profile::Profile};
 use operations::shop::{
     Servers,
     verify::{Finding, WaitLimits, audit_until_settled, check_acknowledged, exit_code, summary},
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 /// Checks the shop's invariants and prints the results. The exit code is 0 if all invariants hold, 1 if any is broken,
 /// and 2 if some could not be checked.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let servers = shop_servers(&args.profile)?;
+    let servers = State::running(&args.profile)?.servers()?;
     let findings = match check(&servers, &args).await {
         Ok(findings) => findings,
         Err(error) => {

@@ -24,7 +24,7 @@ use tokio::{
 use super::workspace::Workspace;
 use crate::local::Process;
 
-const APPLICATION: &str = "the application";
+pub(super) const APPLICATION: &str = "the application";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,10 +52,6 @@ impl Children {
             stop_group(Pid::from_raw(process.pid), || {}).await;
         }
         Ok(Self { running: Vec::new(), file })
-    }
-
-    pub(super) fn start_application(&mut self, command: Command) -> anyhow::Result<()> {
-        self.start(APPLICATION, command)
     }
 
     pub(super) fn start(&mut self, name: &'static str, mut command: Command) -> anyhow::Result<()> {

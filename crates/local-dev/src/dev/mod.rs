@@ -178,7 +178,7 @@ async fn serve(
     note(format_args!("{:<9} {console_url}", "console"));
     note(format_args!("ready. In another terminal, run `. {}` first.", workspace.variables_file.display()));
     if let Some(application) = programs.application(&args.command, consumer) {
-        children.start_application(application)?;
+        children.start(children::APPLICATION, application)?;
     }
     children.first_exit().await
 }
@@ -216,14 +216,8 @@ async fn watch(reader: &Reader, ignored_types: &[String], addresses: &Addresses)
         delay: WATCH_DELAY,
     };
     let kafka = kafka_options(&addresses.brokers.value)?;
-    register_watch(
-        &database,
-        &kafka,
-        &registration,
-        EmptyInbox::Accept,
-        database::Decider { who: "brewctl dev", why: "" },
-    )
-    .await?;
+    let decider = database::Decider { who: "brewctl dev", why: "" };
+    register_watch(&database, &kafka, &registration, EmptyInbox::Accept, decider).await?;
 
     note(format_args!("{:<9} {}: {}, watched", "consumer", reader.consumer, reader.topics.join(", ")));
     Ok(())

@@ -80,7 +80,8 @@ pub(super) async fn start(
     schema: Option<&str>,
     stop: &CancellationToken,
 ) -> anyhow::Result<Addresses> {
-    let has_docker = (given.database.is_none() || given.brokers.is_none()) && own::has_docker().await;
+    let has_docker =
+        (given.database.is_none() || given.brokers.is_none()) && local::has_docker().await.is_ok();
 
     ensure_not_stopped(stop)?;
     let mut database = match &given.database {
@@ -88,7 +89,7 @@ pub(super) async fn start(
         None => {
             let port = workspace.previous_port("DATABASE_URL");
             let server = own::start_postgres(&workspace.profile, has_docker, port).await?;
-            Address::own("postgres", create_database(&server.address, schema).await?, &server.description)
+            Address::own("postgres", create_database(&server.url, schema).await?, &server.what)
         }
     };
     if let Some(schema) = schema {
@@ -101,7 +102,7 @@ pub(super) async fn start(
         None => {
             let port = workspace.previous_port("KAFKA_BROKERS");
             let server = own::start_kafka(&workspace.profile, has_docker, port).await?;
-            Address::own("kafka", server.address, &server.description)
+            Address::own("kafka", server.brokers, &server.what)
         }
     };
 

@@ -1,4 +1,4 @@
-//! Runs servers in Docker, from the current folder's Compose file or from the one that is built in.
+//! Runs servers in Docker, from the current folder's Compose file or from [`BUNDLED_FILE`].
 
 use std::{path::Path, time::Duration};
 
@@ -28,7 +28,7 @@ pub(crate) async fn usable() -> Result<(), String> {
     has_docker().await
 }
 
-pub(super) async fn has_docker() -> Result<(), String> {
+pub(crate) async fn has_docker() -> Result<(), String> {
     if !runs("docker", &["info"]).await {
         return Err("Docker is not available".to_owned());
     }

@@ -105,14 +105,6 @@ pub(crate) async fn refuse_existing_topics(kafka: &Kafka) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Deletes the shop's topics if the broker is external.
-pub(crate) async fn clear(kafka: &Kafka) -> anyhow::Result<()> {
-    match &kafka.how {
-        KafkaKind::Given => delete_topics(&kafka.brokers).await,
-        KafkaKind::Compose | KafkaKind::Process(_) => Ok(()),
-    }
-}
-
 pub(super) async fn in_docker(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Kafka> {
     note("kafka: docker compose up ...");
     let [port] = compose::up(profile, "kafka", [("9094", "BREW_KAFKA_PORT")], preferred_port).await?;
@@ -245,7 +237,7 @@ async fn topics(brokers: &str) -> anyhow::Result<BTreeMap<String, usize>> {
     Ok(admin::topics(&kafka_options(brokers)?, TIMEOUT).await?)
 }
 
-async fn delete_topics(brokers: &str) -> anyhow::Result<()> {
+pub(super) async fn delete_topics(brokers: &str) -> anyhow::Result<()> {
     let specs = TopicNames::SHOP.specs(PARTITIONS, 1);
     let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
     Ok(admin::delete(&kafka_options(brokers)?, &names, TIMEOUT).await?)

@@ -14,15 +14,17 @@ mod postgres;
 mod process;
 mod state;
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{ffi::OsString, path::Path, process::ExitCode};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Subcommand;
 use nix::sys::statvfs::statvfs;
 use telemetry::output::{line, note};
 
 use crate::{interrupt::Interrupt, profile::Profile};
+use state::{Kafka, KafkaKind, Postgres, PostgresKind};
 
+pub(crate) use compose::has_docker;
 pub(crate) use process::{Process, port_or_free};
 pub use process::{free_port, runs};
 pub use state::State;
@@ -188,11 +190,11 @@ async fn stop(profile: &Profile, state: &State) -> anyhow::Result<()> {
 /// topics.
 async fn reset(profile: &Profile) -> anyhow::Result<()> {
     if let Some(state) = State::load(profile)? {
-        if let Some(kafka) = &state.kafka {
-            kafka::clear(kafka).await?;
+        if let Some(Kafka { brokers, how: KafkaKind::Given, .. }) = &state.kafka {
+            kafka::delete_topics(brokers).await?;
         }
-        if let Some(postgres) = &state.postgres {
-            postgres::clear(postgres).await?;
+        if let Some(Postgres { url, how: PostgresKind::Given, .. }) = &state.postgres {
+            postgres::drop_databases(url).await?;
         }
     }
     discard(profile).await
@@ -202,23 +204,25 @@ async fn reset(profile: &Profile) -> anyhow::Result<()> {
 pub async fn discard(profile: &Profile) -> anyhow::Result<()> {
     let state = State::load(profile)?.unwrap_or_default();
     stop(profile, &state).await?;
-    if let Some(postgres) = &state.postgres {
-        postgres::delete(postgres)?;
+    // The data directory may be outside the profile's folder.
+    if let Some(Postgres { how: PostgresKind::System { data, .. }, .. }) = &state.postgres {
+        delete_folder(data)?;
     }
     compose::delete(profile, &state).await?;
+    delete_folder(&profile.folder())
+}
 
-    let folder = profile.folder();
+fn delete_folder(folder: &Path) -> anyhow::Result<()> {
     if folder.exists() {
-        std::fs::remove_dir_all(&folder).with_context(|| format!("failed to delete {}", folder.display()))?;
+        std::fs::remove_dir_all(folder).with_context(|| format!("failed to delete {}", folder.display()))?;
     }
     Ok(())
 }
 
 fn status(profile: &Profile) -> anyhow::Result<()> {
-    match State::load(profile)? {
-        Some(state) => state.describe().into_iter().for_each(line),
-        None => bail!("no local servers are running; `make up` starts Postgres and Kafka"),
-    }
+    let state =
+        State::load(profile)?.context("no local servers are running; `make up` starts Postgres and Kafka")?;
+    state.describe().into_iter().for_each(line);
     Ok(())
 }
 
@@ -228,7 +232,7 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
     // cannot start.
     let servers = Profile { jaeger: false, ..profile.clone() };
     let end = with_servers(&servers, async |mut state| {
-        if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {
+        if let Some(Postgres { url, how: PostgresKind::Compose, .. }) = &state.postgres {
             // The new container's init script has created the shop's databases, so drop them. The command then gets an
             // empty server, as it does without Docker.
             postgres::drop_databases(url).await?;

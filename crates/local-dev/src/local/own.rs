@@ -9,25 +9,15 @@ use anyhow::{Context, bail};
 
 use super::{
     Process, State, compose, kafka, postgres,
-    state::{KafkaKind, Postgres, PostgresKind},
+    state::{Kafka, KafkaKind, Postgres, PostgresKind},
 };
 use crate::profile::Profile;
-
-pub(crate) struct Server {
-    /// For Postgres, the URL of the maintenance database.
-    pub(crate) address: String,
-    pub(crate) description: String,
-}
-
-pub(crate) async fn has_docker() -> bool {
-    compose::has_docker().await.is_ok()
-}
 
 pub(crate) async fn start_postgres(
     profile: &Profile,
     has_docker: bool,
     port: Option<u16>,
-) -> anyhow::Result<Server> {
+) -> anyhow::Result<Postgres> {
     let mut state = State::load(profile)?.unwrap_or_default();
     if let Some(Postgres { how: PostgresKind::System { data, .. }, .. }) = &state.postgres
         && !data.exists()
@@ -48,15 +38,14 @@ pub(crate) async fn start_postgres(
         state.save(profile)?;
     }
 
-    let postgres = state.postgres.context("Postgres is not running")?;
-    Ok(Server { address: postgres.url, description: postgres.what })
+    state.postgres.context("Postgres is not running")
 }
 
 pub(crate) async fn start_kafka(
     profile: &Profile,
     has_docker: bool,
     port: Option<u16>,
-) -> anyhow::Result<Server> {
+) -> anyhow::Result<Kafka> {
     let mut state = State::load(profile)?.unwrap_or_default();
     if !state.kafka_process().is_some_and(Process::alive) {
         let was_in_docker = state.kafka.as_ref().map(|last| matches!(last.how, KafkaKind::Compose));
@@ -72,8 +61,7 @@ pub(crate) async fn start_kafka(
         state.save(profile)?;
     }
 
-    let kafka = state.kafka.context("Kafka is not running")?;
-    Ok(Server { address: kafka.brokers, description: kafka.what })
+    state.kafka.context("Kafka is not running")
 }
 
 /// `variable` can select `compose` or `other_way` for a server's first start.

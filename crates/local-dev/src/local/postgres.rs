@@ -102,24 +102,6 @@ pub(crate) async fn refuse_existing_databases(postgres: &Postgres) -> anyhow::Re
     Ok(())
 }
 
-/// Drops the shop's databases if the server is external.
-pub(crate) async fn clear(postgres: &Postgres) -> anyhow::Result<()> {
-    match &postgres.how {
-        PostgresKind::Given => drop_databases(&postgres.url).await,
-        PostgresKind::System { .. } | PostgresKind::Compose => Ok(()),
-    }
-}
-
-/// Deletes the data directory, which may be outside the profile's folder.
-pub(crate) fn delete(postgres: &Postgres) -> anyhow::Result<()> {
-    match &postgres.how {
-        PostgresKind::System { data, .. } if data.exists() => {
-            std::fs::remove_dir_all(data).with_context(|| format!("failed to delete {}", data.display()))
-        }
-        PostgresKind::System { .. } | PostgresKind::Compose | PostgresKind::Given => Ok(()),
-    }
-}
-
 pub(super) async fn in_docker(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Postgres> {
     note("postgres: docker compose up ...");
     let [port] = compose::up(profile, "postgres", [("5432", "BREW_POSTGRES_PORT")], preferred_port).await?;
@@ -162,14 +144,8 @@ pub(super) async fn from_system(
         command.args(["-c", "fsync=off", "-c", "full_page_writes=off", "-c", "synchronous_commit=off"]);
     }
     if profile.measured {
-        command.args([
-            "-c",
-            "shared_buffers=1GB",
-            "-c",
-            "max_wal_size=8GB",
-            "-c",
-            "checkpoint_timeout=30min",
-        ]);
+        command.args(["-c", "shared_buffers=1GB", "-c", "max_wal_size=8GB"]);
+        command.args(["-c", "checkpoint_timeout=30min"]);
     }
     let log = profile.folder().join(LOG);
     let server = Process::start(&mut command, &log)?;

@@ -6,11 +6,12 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use operations::shop::Servers;
+use messaging::KafkaOptions;
+use operations::shop::{DATABASES, Servers};
 use serde::{Deserialize, Serialize};
 
 use super::process::Process;
-use crate::profile::{Addresses, Profile};
+use crate::profile::{Profile, kafka_options};
 
 /// The environment variable that holds the URL of the OpenTelemetry span collector.
 pub(super) const OTLP: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
@@ -22,8 +23,9 @@ pub struct State {
     pub(crate) kafka: Option<Kafka>,
     #[serde(default)]
     pub(crate) jaeger: Option<Jaeger>,
+    /// Whether `DATABASE_URL` and `KAFKA_BROKERS` have replaced the state file's addresses.
     #[serde(skip)]
-    pub(crate) from_environment: bool,
+    pub from_environment: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -80,13 +82,19 @@ impl Jaeger {
 
 impl State {
     pub(crate) fn load(profile: &Profile) -> anyhow::Result<Option<Self>> {
-        profile.read_state()
+        let file = profile.folder().join("state.json");
+        if !file.exists() {
+            return Ok(None);
+        }
+        let read = || anyhow::Ok(serde_json::from_slice(&std::fs::read(&file)?)?);
+        read().map(Some).with_context(|| format!("failed to read {}", file.display()))
     }
 
-    /// Returns the servers at `DATABASE_URL` and `KAFKA_BROKERS` if both are set, and otherwise the servers in the
-    /// state file. Fails if there is no state file either.
+    /// Like [`Self::found`], but fails if there are no servers.
     pub fn running(profile: &Profile) -> anyhow::Result<Self> {
-        Self::found(profile)?.context(Addresses::NOT_RUNNING)
+        Self::found(profile)?.context(
+            "Postgres and Kafka are not running; run `make up`, or set DATABASE_URL and KAFKA_BROKERS",
+        )
     }
 
     /// Returns the servers at `DATABASE_URL` and `KAFKA_BROKERS` if both are set, and otherwise the servers in the
@@ -98,8 +106,8 @@ impl State {
     }
 
     fn given() -> Option<Self> {
-        let Addresses { postgres, brokers, .. } = Addresses::from_environment()?;
-        let (url, brokers) = postgres.zip(brokers)?;
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let (url, brokers) = (variable("DATABASE_URL")?, variable("KAFKA_BROKERS")?);
         let what = |name| format!("given by {name}");
         Some(Self {
             postgres: Some(Postgres { url, what: what("DATABASE_URL"), how: PostgresKind::Given }),
@@ -125,8 +133,22 @@ impl State {
     /// Returns the addresses of the shop's databases and of Kafka. If they come from environment variables,
     /// `BREW_<DATABASE>_DATABASE_URL` can override the URL of a single database.
     pub fn servers(&self) -> anyhow::Result<Servers> {
-        let (postgres, brokers) = (Some(self.postgres_url()?.to_owned()), Some(self.brokers()?.to_owned()));
-        Addresses { postgres, brokers, from_environment: self.from_environment }.into_servers()
+        let variable = |database: &'static str| {
+            Some((database, std::env::var(format!("BREW_{}_DATABASE_URL", database.to_uppercase())).ok()?))
+        };
+        Ok(Servers {
+            postgres: self.postgres_url()?.to_owned(),
+            overrides: DATABASES.into_iter().filter(|_| self.from_environment).filter_map(variable).collect(),
+            kafka: self.kafka_options()?,
+        })
+    }
+
+    pub fn database_url(&self, database: &str) -> anyhow::Result<String> {
+        Ok(operations::database_url(self.postgres_url()?, database)?)
+    }
+
+    pub fn kafka_options(&self) -> anyhow::Result<KafkaOptions> {
+        kafka_options(self.brokers()?)
     }
 
     /// Connects to one of the shop's databases.

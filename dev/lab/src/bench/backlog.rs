@@ -19,7 +19,6 @@ use super::{
 /// The backlog is written in transactions of this many rows, because small transactions would take too long.
 const ROWS_PER_TRANSACTION: usize = 1000;
 
-/// The result of draining one large backlog.
 #[derive(Debug, Serialize)]
 pub(crate) struct BacklogDrain {
     pub(crate) held_snapshot: bool,

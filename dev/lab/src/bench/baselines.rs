@@ -74,15 +74,10 @@ impl<'e> FetchAndMark<'e> {
         let meter = Meter::start(self.env, None, &meter_client).await?;
         let began = Instant::now();
         let mut done = 0;
-        loop {
-            match self.fetch_and_mark_batch().await? {
-                0 => break,
-                rows => done += rows,
-            }
+        while let rows @ 1.. = self.fetch_and_mark_batch().await? {
+            done += rows;
         }
-        if done != args.events {
-            bail!("fetch and mark: {done} rows instead of {}", args.events);
-        }
+        ensure!(done == args.events, "fetch and mark: {done} rows instead of {}", args.events);
         let seconds = began.elapsed().as_secs_f64();
         self.rounds.push(meter.stop(args.events, seconds, &meter_client).await?);
         Ok(())
@@ -106,7 +101,7 @@ pub(crate) struct Produce<'e> {
     meter_client: Client,
     topic: String,
     producer: Producer,
-    pub(crate) rounds: Vec<Measurement>,
+    rounds: Vec<Measurement>,
 }
 
 impl<'e> Produce<'e> {

@@ -15,11 +15,10 @@ use super::{
     args::Args,
     debezium,
     environment::{Environment, Part, TIMEOUT},
-    services::{migrate, start_publisher},
+    services::{URL_SETTING, start_publisher},
 };
-use crate::load::pgbench;
+use crate::{load::pgbench, service_process::run_once};
 
-const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 const TABLES: &str = "
@@ -68,11 +67,11 @@ struct Bench<'e> {
 pub(crate) async fn measure(env: &Environment, args: &Args, jars: &Path) -> anyhow::Result<BridgeCost> {
     let (client, topic) = (env.create_database(Part::Bridge).await?, env.create_topic(Part::Bridge).await?);
     client.batch_execute(TABLES).await?;
-    let mut outbox_url = reqwest::Url::parse(&env.url(Part::Bridge)?)?;
-    outbox_url.query_pairs_mut().append_pair("schema", "bridge");
+    let outbox_url = database::ConnectionString::with_schema(&env.url(Part::Bridge)?, "bridge")?;
     let (folder, ends) = (tempfile::tempdir()?, Ends::of(&env.kafka()?, &topic, TIMEOUT).await?);
-    let bench = Bench { env, client, ends, folder: folder.path(), outbox_url: outbox_url.into() };
-    bench.write_files(&topic).await?;
+    let bench = Bench { env, client, ends, folder: folder.path(), outbox_url };
+    debezium::configure(env, Part::Bridge, bench.folder, "table.include.list=public.events").await?;
+    tokio::fs::write(bench.file("script"), TRANSACTION.replace("TOPIC", &topic)).await?;
 
     let mut rounds = Vec::new();
     for round in 1..=args.repeats {
@@ -91,11 +90,6 @@ pub(crate) async fn measure(env: &Environment, args: &Args, jars: &Path) -> anyh
 impl Bench<'_> {
     fn file(&self, name: &str) -> String {
         self.folder.join(name).display().to_string()
-    }
-
-    async fn write_files(&self, topic: &str) -> anyhow::Result<()> {
-        debezium::configure(self.env, Part::Bridge, self.folder, "table.include.list=public.events").await?;
-        Ok(tokio::fs::write(self.file("script"), TRANSACTION.replace("TOPIC", topic)).await?)
     }
 
     /// Empties the `events` table, runs the writers for `duration`, and returns their transactions per second.
@@ -129,12 +123,8 @@ impl Bench<'_> {
     }
 
     async fn bridge(&self, arguments: &[&str]) -> anyhow::Result<()> {
-        migrate(
-            "outbox-publisher",
-            &[&["bridge"], arguments].concat(),
-            (URL_SETTING, self.outbox_url.clone()),
-        )
-        .await
+        let arguments = [&["bridge"], arguments].concat();
+        run_once("outbox-publisher", &arguments, (URL_SETTING, self.outbox_url.clone())).await
     }
 
     /// Returns two transaction rates of the writers: with only the bridge's trigger, and with a publisher running as

@@ -9,7 +9,6 @@ use std::{
 
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
-use local_dev::local::free_port;
 use messaging::reader::Ends;
 use serde::Serialize;
 use telemetry::output::note;
@@ -24,7 +23,10 @@ use super::{
     seed::fill,
     services::{create_outbox, start_publisher},
 };
-use crate::{resources::cpu_s, service_process::ServiceProcess};
+use crate::{
+    resources::cpu_s,
+    service_process::{ServiceProcess, free_address},
+};
 
 /// The outbox has this many times `--events` rows, which gives two million by default.
 const ROWS_PER_EVENT: u64 = 10;
@@ -117,7 +119,7 @@ struct Console {
 
 impl Console {
     async fn start(env: &Environment) -> anyhow::Result<Self> {
-        let address = format!("127.0.0.1:{}", free_port()?);
+        let address = free_address()?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["console", "--development", "--listen", &address]);
         command.env("BREW_OUTBOX_URL", env.url(Part::Console)?).env("KAFKA_BROKERS", env.kafka()?.brokers);
@@ -133,15 +135,12 @@ impl Console {
 
     async fn get(&self, path: &str) -> anyhow::Result<String> {
         let response = self.http.get(format!("http://{}{path}", self.address)).send().await;
-        Ok(response
-            .and_then(reqwest::Response::error_for_status)
-            .with_context(|| path.to_owned())?
-            .text()
-            .await?)
+        let page = response.and_then(reqwest::Response::error_for_status).with_context(|| path.to_owned())?;
+        Ok(page.text().await?)
     }
 }
 
-/// The CPU time of the console's Postgres sessions, including those that have ended since they were last seen.
+/// The CPU time of the console's Postgres sessions, including the sessions that have ended.
 struct SessionCpu {
     is_local: bool,
     seconds: BTreeMap<i32, f64>,

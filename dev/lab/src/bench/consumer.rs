@@ -17,11 +17,10 @@ use super::{
     drain::{POLL_INTERVAL, STALL_TIMEOUT, vacuum_and_checkpoint},
     environment::{Environment, Part, TIMEOUT},
     meter::{Measurement, Meter, wait_for_quiet},
-    services::migrate,
 };
 use crate::{
     sample_orders::{MENU, order_created},
-    service_process::ServiceProcess,
+    service_process::{ServiceProcess, run_once},
 };
 
 /// The number of events per round is `--events` divided by this number. A consumer is slower than a publisher, so fewer
@@ -40,7 +39,7 @@ pub(crate) struct Consumed {
 pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Checked<Consumed>> {
     let client = env.create_database(Part::Consumer).await?;
     let url = env.url(Part::Consumer)?;
-    migrate("inventory-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
+    run_once("inventory-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
     let (kafka, topic) = (env.kafka()?, env.create_topic(Part::Consumer).await?);
     let mut producer = Producer::connect(&kafka, "brew-bench", TIMEOUT).await?;
     let mut consumer = ServiceProcess::start(

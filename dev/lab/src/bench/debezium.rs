@@ -9,7 +9,7 @@ use tokio_postgres::Client;
 use super::{
     drain::suspension_settings,
     environment::{Environment, Part},
-    services::start_publisher,
+    services::{URL_SETTING, start_publisher},
 };
 use crate::service_process::ServiceProcess;
 
@@ -87,7 +87,7 @@ pub(super) async fn start_brew(
 ) -> anyhow::Result<ServiceProcess> {
     client.batch_execute(CREATE_SLOT).await?;
     let source = [
-        ("BREW__SOURCES__BENCH__URL", database::ConnectionString::with_schema(&env.url(part)?, "spill")?),
+        (URL_SETTING, database::ConnectionString::with_schema(&env.url(part)?, "spill")?),
         ("BREW__SOURCES__BENCH__DEBEZIUM", folder.join("connector").display().to_string()),
     ];
     start_publisher(env, part, &[source, suspension_settings()].concat())

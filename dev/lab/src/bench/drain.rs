@@ -45,7 +45,6 @@ pub(crate) struct Sample {
     pub(crate) events: i64,
 }
 
-/// The result of draining one backlog.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Round {
     pub(crate) span: Measurement,
@@ -196,7 +195,7 @@ impl<'e> Drain<'e> {
     }
 
     /// Stops the publisher and checks that its topic contains every event exactly once.
-    pub(crate) async fn close(self) -> anyhow::Result<(Check, Drained)> {
+    pub(crate) async fn close(self) -> anyhow::Result<Checked<Drained>> {
         self.resume().await?;
         let resident_mb = peak_resident_mb(self.publisher.pid()?)?;
         if self.part.is_peer() {
@@ -205,7 +204,7 @@ impl<'e> Drain<'e> {
             self.publisher.stop().await?
         }
         let check = check_topic(self.env, &self.topic, self.written, &self.client).await?;
-        Ok((check, Drained { rounds: self.rounds, resident_mb }))
+        Ok(Checked::new(check, Drained { rounds: self.rounds, resident_mb }))
     }
 }
 

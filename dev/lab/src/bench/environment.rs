@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use events::topic;
 use local_dev::{
     local::{self, State},
-    profile::{Profile, kafka_options},
+    profile::Profile,
 };
 use messaging::{
     KafkaOptions,
@@ -18,7 +18,6 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use operations::database_url;
 use serde::Serialize;
 use telemetry::output::note;
 use tokio_postgres::Client;
@@ -108,7 +107,6 @@ impl Setup {
     }
 }
 
-/// The servers of one benchmark run.
 pub(crate) struct Environment {
     profile: Profile,
     pub(super) state: State,
@@ -195,18 +193,17 @@ impl Environment {
     }
 
     pub(crate) fn kafka(&self) -> anyhow::Result<KafkaOptions> {
-        kafka_options(self.state.brokers()?)
+        self.state.kafka_options()
     }
 
     pub(crate) fn url(&self, part: Part) -> anyhow::Result<String> {
-        Ok(database_url(self.state.postgres_url()?, &self.name(part, '_'))?)
+        self.state.database_url(&self.name(part, '_'))
     }
 
     pub(crate) async fn connect(&self, part: Part) -> anyhow::Result<Client> {
         Ok(operations::connect(&self.url(part)?).await?)
     }
 
-    /// Creates an empty database for the benchmark scenario `part`, and connects to it.
     pub(crate) async fn create_database(&self, part: Part) -> anyhow::Result<Client> {
         let admin = operations::connect(self.state.postgres_url()?).await?;
         admin.batch_execute(&format!("create database {}", self.name(part, '_'))).await?;
@@ -217,13 +214,12 @@ impl Environment {
         Ok(client)
     }
 
-    /// Returns the name of the outbox for the benchmark scenario `part`. With exactly-once delivery, the Kafka
-    /// transactional ids also contain this name.
+    /// Returns the outbox's name. With exactly-once delivery, the Kafka transactional ids also contain it.
     pub(crate) fn outbox(&self, part: Part) -> String {
         self.name(part, '-').replace('_', "-")
     }
 
-    /// Creates the topic for the benchmark scenario `part`, and returns the topic's name.
+    /// Returns the topic's name.
     pub(crate) async fn create_topic(&self, part: Part) -> anyhow::Result<String> {
         let (kafka, name) = (self.kafka()?, self.name(part, '.'));
         let spec = TopicSpec {

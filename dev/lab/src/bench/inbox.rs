@@ -80,15 +80,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<In
             let envelopes: Vec<_> =
                 (1..=BATCH).map(|at| envelope(stored + batch * BATCH + at, new_id())).collect();
             let started = Instant::now();
-            let tx = db.begin().await?;
-            let new = if is_sql {
-                accept_in_sql(&tx, &envelopes).await?
-            } else {
-                accept_in_rust(&tx, &envelopes).await?
-            };
-            tx.commit().await?;
+            accept(&db, is_sql, &envelopes).await?;
             *seconds += started.elapsed().as_secs_f64();
-            anyhow::ensure!(new == envelopes.len(), "the inbox accepted {new} of {BATCH} new ids");
         }
     }
 
@@ -136,10 +129,7 @@ async fn cost_after_checkpoint(
 
     for _ in 0..BATCHES_PER_CHECKPOINT {
         let envelopes: Vec<_> = (0..BATCH).map(|_| envelope(0, new_id())).collect();
-        let tx = db.begin().await?;
-        let new = accept_in_sql(&tx, &envelopes).await?;
-        tx.commit().await?;
-        anyhow::ensure!(new == envelopes.len(), "the inbox accepted {new} of {BATCH} new ids");
+        accept(db, true, &envelopes).await?;
     }
 
     let ids = (BATCHES_PER_CHECKPOINT * BATCH) as f64;
@@ -156,6 +146,16 @@ fn envelope(outbox_id: i64, event_id: Uuid) -> Envelope {
         aggregate_id: String::new(),
         trace: [].into(),
     }
+}
+
+/// Accepts one batch of new ids in its own transaction.
+async fn accept(db: &DatabaseConnection, is_sql: bool, envelopes: &[Envelope]) -> anyhow::Result<()> {
+    let tx = db.begin().await?;
+    let new =
+        if is_sql { accept_in_sql(&tx, envelopes).await? } else { accept_in_rust(&tx, envelopes).await? };
+    tx.commit().await?;
+    anyhow::ensure!(new == envelopes.len(), "the inbox accepted {new} of {BATCH} new ids");
+    Ok(())
 }
 
 async fn accept_in_rust(tx: &DatabaseTransaction, envelopes: &[Envelope]) -> anyhow::Result<usize> {

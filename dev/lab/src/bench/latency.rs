@@ -60,7 +60,6 @@ impl Quantiles {
     }
 }
 
-/// The result of one latency run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Latency {
     /// Whether the writer woke the publisher with `NOTIFY` after its commits.
@@ -176,15 +175,9 @@ async fn write(
     let start = Instant::now() + Duration::from_millis(200);
     let writers = (0..CONNECTIONS).map(|writer| {
         let numbers = (writer..events).step_by(CONNECTIONS as usize);
-        tokio::spawn(write_events(
-            db.clone(),
-            part,
-            topic.to_owned(),
-            start,
-            numbers,
-            wake.clone(),
-            bar.clone(),
-        ))
+        let writes =
+            write_events(db.clone(), part, topic.to_owned(), start, numbers, wake.clone(), bar.clone());
+        tokio::spawn(writes)
     });
     let mut written = Vec::new();
     for writes in try_join_all(writers).await? {

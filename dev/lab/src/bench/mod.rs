@@ -36,7 +36,6 @@ use telemetry::output::{line, note};
 
 use args::Measure;
 use baselines::{FetchAndMark, Produce};
-use correctness::Checked;
 use drain::{Drain, WARMUP};
 use environment::{Environment, Part};
 use report::{Rates, Results};
@@ -73,11 +72,8 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
     let (jars, poller) = (args.debezium_jars.as_deref(), args.go_poller.as_deref());
     let pgbench = runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
     let bridge_jars = args.tool_for(Measure::Bridge, jars, "--debezium-jars")?;
-    let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?.or(args.tool_for(
-        Measure::Connector,
-        jars,
-        "--debezium-jars",
-    )?);
+    let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?;
+    let connector_jars = args.tool_for(Measure::Connector, jars, "--debezium-jars")?;
     let peer_poller = args.tool_for(Measure::Peers, poller, "--go-poller")?;
     let replica_wal_poller = args.tool_for(Measure::ReplicaWal, poller, "--go-poller")?;
     let append_pgbench = args.tool_for(Measure::Append, pgbench, "pgbench")?;
@@ -132,7 +128,7 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         env.begin("Brew and the Go poller").await?;
         figures.peers = peers::pollers(env, args, poller, [Part::BesidePeers, Part::GoPoller]).await?;
     }
-    if let Some(jars) = peer_jars {
+    if let Some(jars) = peer_jars.or(connector_jars) {
         env.begin("Debezium and connector mode").await?;
         figures.peers.extend(peers::connectors(env, args, jars).await?);
     }
@@ -187,8 +183,7 @@ async fn rates(env: &Environment, args: &Args, mut produce: Produce<'_>) -> anyh
     }
     let mut checked = Vec::new();
     for drain in drains {
-        let (check, drained) = drain.close().await?;
-        checked.push(Checked::new(check, drained));
+        checked.push(drain.close().await?);
     }
     let [drain, cdc, exactly_once] =
         checked.try_into().map_err(|_| anyhow::anyhow!("expected results for three publish modes"))?;

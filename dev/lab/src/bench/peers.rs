@@ -36,7 +36,6 @@ const CONNECTOR: &str = "
     transforms.outbox.table.fields.additional.placement=id:header:outbox-id,aggregate_id:header:aggregate-id
     transforms.outbox.route.by.field=topic";
 
-/// The results of one relay.
 #[derive(Serialize)]
 pub(crate) struct Contender {
     pub(crate) name: &'static str,
@@ -116,6 +115,6 @@ pub(super) async fn connectors(
 async fn finish(name: &'static str, mut drain: Drain<'_>, args: &Args) -> anyhow::Result<Contender> {
     note(format_args!("  latency of {name}"));
     let latency = drain.measure_latency(args).await?;
-    let (check, drained) = drain.close().await?;
-    Ok(Contender { name, latency: check.passed().then_some(latency), drained: Checked::new(check, drained) })
+    let drained = drain.close().await?;
+    Ok(Contender { name, latency: drained.check.passed().then_some(latency), drained })
 }

@@ -24,9 +24,8 @@ use super::{
     environment::{Environment, Part},
     latency::Quantiles,
     meter::{wait_for_quiet, wal_position},
-    services::migrate,
 };
-use crate::sample_orders::order_request;
+use crate::{sample_orders::order_request, service_process::run_once};
 
 /// The variants with and without the outbox row alternate after this many orders, so that other load on the machine
 /// affects them equally.
@@ -50,7 +49,6 @@ pub(crate) struct Variant {
     pub(crate) wal_bytes: f64,
 }
 
-/// The results with and without the outbox row.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cost {
     pub(crate) orders: u64,
@@ -68,7 +66,7 @@ impl Cost {
 pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Cost> {
     let client = env.create_database(Part::PlaceOrder).await?;
     let url = env.url(Part::PlaceOrder)?;
-    migrate("order-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
+    run_once("order-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
     client.batch_execute(DISCARD_TRIGGER).await?;
     // Use two connections, although orders are placed one at a time. The pool pings a connection after each use, and
     // the next order can take the other connection instead of waiting for that ping.

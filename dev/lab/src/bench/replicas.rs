@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use database::Decider;
 use messaging::reader::Ends;
-
 use reqwest::Url;
 use serde::Serialize;
 use tokio::{
@@ -23,7 +22,7 @@ use super::{
     drain::{Until, check_topic, vacuum_and_checkpoint, wait_until_marked, watch_drain},
     environment::{Environment, Part, TIMEOUT},
     seed::fill,
-    services::{create_outbox, start_publisher},
+    services::{URL_SETTING, create_outbox, start_publisher},
 };
 
 const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
@@ -52,7 +51,7 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
         outbox::admin::pause(&mut client, true, decider).await?;
         while publishers.len() < replicas {
             let url = capped_link(&env.url(Part::Replicas)?, &mut links).await?;
-            publishers.push(start_publisher(env, Part::Replicas, &[("BREW__SOURCES__BENCH__URL", url)])?);
+            publishers.push(start_publisher(env, Part::Replicas, &[(URL_SETTING, url)])?);
         }
         fill(env, Part::Replicas, &topic, events, 10).await?;
         vacuum_and_checkpoint(&client).await?;
@@ -69,10 +68,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
         publisher.stop().await?;
     }
     let [one_replica, four_replicas] = rates;
-    Ok(Checked::new(
-        check_topic(env, &topic, 2 * events, &client).await?,
-        ScaleOut { one_replica, four_replicas },
-    ))
+    let check = check_topic(env, &topic, 2 * events, &client).await?;
+    Ok(Checked::new(check, ScaleOut { one_replica, four_replicas }))
 }
 
 /// Starts a TCP proxy to the Postgres server at `url`, and returns a URL that connects through the proxy. All of the

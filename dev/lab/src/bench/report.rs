@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use comfy_table::Table;
+use comfy_table::{Row, Table};
 use serde::Serialize;
 use serde_json::json;
 use telemetry::output::{align_numbers, line, table, verdict};
@@ -55,7 +55,6 @@ pub(crate) struct Rates {
     pub(crate) produce: Vec<Measurement>,
 }
 
-/// The results of all benchmarks.
 #[derive(Default, Serialize)]
 pub(crate) struct Results {
     pub(crate) setting: Setup,
@@ -78,7 +77,6 @@ pub(crate) struct Results {
 }
 
 impl Rates {
-    /// Returns the name and the result of each publish mode.
     pub(crate) fn modes(&self) -> [(&'static str, &Checked<Drained>); 3] {
         [("polling", &self.drain), ("CDC", &self.cdc), ("exactly-once", &self.exactly_once)]
     }
@@ -211,6 +209,24 @@ pub(crate) fn show(figures: &Results) {
     }
 }
 
+/// A table whose columns after the first are aligned to the right.
+fn number_table(header: impl Into<Row>) -> Table {
+    let mut table = table();
+    table.set_header(header);
+    align_numbers(&mut table);
+    table
+}
+
+/// Formats `value`, or a dash if it is unknown.
+fn number(value: Option<f64>, decimals: usize) -> String {
+    value.map_or(NONE.to_owned(), |value| format!("{value:.decimals$}"))
+}
+
+/// Formats `rate` as a percentage of `baseline`.
+fn share(rate: f64, baseline: Option<f64>) -> String {
+    baseline.map_or(NONE.to_owned(), |baseline| format!("{:.0} %", rate / baseline * 100.0))
+}
+
 fn show_console(cost: &ConsoleCost) {
     let ConsoleCost { rows, drain_seconds, console_cores, session_cores, resident_mb, page_ms } = cost;
     let percent = |cores: &f64| format!("{:.1} %", cores * 100.0);
@@ -220,10 +236,8 @@ fn show_console(cost: &ConsoleCost) {
         "{} of a core; its Postgres sessions: {sessions}; peak {resident_mb:.0} MB",
         percent(console_cores)
     ));
-    let mut table = table();
-    table.set_header(["page", "slowest ms"]);
+    let mut table = number_table(["page", "slowest ms"]);
     table.add_rows(page_ms.iter().map(|(path, ms)| [path.clone(), format!("{ms:.0}")]));
-    align_numbers(&mut table);
     line(table);
 }
 
@@ -240,8 +254,7 @@ fn show_comparisons(setting: &str, contenders: &[Contender], append: Option<&App
 }
 
 fn peers(contenders: &[Contender]) -> Table {
-    let mut table = table();
-    table.set_header(
+    let mut table = number_table(
         RATE_COLUMNS
             .map(|name| name.replace("fetch\nand mark", "Brew"))
             .into_iter()
@@ -257,13 +270,11 @@ fn peers(contenders: &[Contender]) -> Table {
         );
         table.add_row(cells);
     }
-    align_numbers(&mut table);
     table
 }
 
 fn tenants(runs: &[TenantRun]) -> Table {
-    let mut table = table();
-    table.set_header([
+    let mut table = number_table([
         "outboxes",
         "active",
         "publisher\nCPU",
@@ -273,21 +284,19 @@ fn tenants(runs: &[TenantRun]) -> Table {
         "p50 ms",
         "p99 ms",
     ]);
-    let number = |value: Option<f64>| value.map_or(NONE.to_owned(), |value| format!("{value:.1}"));
     for run in runs {
         let times = run.commit_to_readable.as_ref();
         table.add_row([
             run.outboxes.to_string(),
             run.active.to_string(),
-            number(Some(run.publisher_cores * 100.0)),
-            number(run.postgres_cores.map(|cores| cores * 100.0)),
+            format!("{:.1}", run.publisher_cores * 100.0),
+            number(run.postgres_cores.map(|cores| cores * 100.0), 1),
             run.connections.to_string(),
             format!("{:.0}", run.resident_mb),
-            number(times.map(|times| times.p50_ms)),
-            number(times.map(|times| times.p99_ms)),
+            number(times.map(|times| times.p50_ms), 1),
+            number(times.map(|times| times.p99_ms), 1),
         ]);
     }
-    align_numbers(&mut table);
     table
 }
 
@@ -302,8 +311,7 @@ fn writer_rates(rounds: &[WriterRates]) -> Table {
 }
 
 fn correctness(figures: &Results) -> Table {
-    let mut table = table();
-    table.set_header(["", "events", "lost", "duplicates", "out of order", "other errors"]);
+    let mut table = number_table(["", "events", "lost", "duplicates", "out of order", "other errors"]);
     for (name, check) in figures.checks() {
         table.add_row([
             name.to_owned(),
@@ -314,13 +322,11 @@ fn correctness(figures: &Results) -> Table {
             check.other.join("\n"),
         ]);
     }
-    align_numbers(&mut table);
     table
 }
 
 fn rates(figures: &Results) -> Table {
-    let mut table = table();
-    table.set_header(RATE_COLUMNS);
+    let mut table = number_table(RATE_COLUMNS);
     if let Some(rates) = &figures.rates {
         let baseline = Summary::of(&rates.fetch_and_mark);
         for (name, drained) in rates.modes() {
@@ -338,13 +344,11 @@ fn rates(figures: &Results) -> Table {
         let summary = Summary::of(&consumed.rounds);
         table.add_row(row("inventory-service", &summary, None, Some(consumed.resident_mb)));
     }
-    align_numbers(&mut table);
     table
 }
 
 fn traced(figures: &Results) -> Table {
-    let mut table = table();
-    table.set_header([
+    let mut table = number_table([
         "",
         "events/s",
         "vs untraced",
@@ -357,27 +361,22 @@ fn traced(figures: &Results) -> Table {
     let untraced = figures.traced.iter().find(|traced| traced.percent.is_none()).and_then(of);
     for traced in &figures.traced {
         let (Some(summary), Some(drained)) = (of(traced), &traced.drained.figures) else { continue };
-        let share = untraced.as_ref().map(|untraced| summary.per_second / untraced.per_second * 100.0);
         let due = traced.percent.map(|percent| traced.drained.check.events * percent / 100);
         table.add_row([
             traced.name().to_owned(),
             format!("{:.0}{}", summary.per_second, if summary.disturbed { "*" } else { "" }),
-            share.map_or(NONE.to_owned(), |share| format!("{share:.0} %")),
+            share(summary.per_second, untraced.as_ref().map(|untraced| untraced.per_second)),
             format!("{:.1}", summary.client_cpu_s),
-            due.map_or(NONE.to_owned(), |due| format!("{:.0}", traced.collected as f64 / due as f64 * 100.0)),
+            number(due.map(|due| traced.collected as f64 / due as f64 * 100.0), 0),
             format!("{:.0}", drained.resident_mb),
-            summary.other_cores.map_or(NONE.to_owned(), |cores| format!("{cores:.2}")),
+            number(summary.other_cores, 2),
         ]);
     }
-    align_numbers(&mut table);
     table
 }
 
 fn row(name: &str, summary: &Summary, baseline: Option<&Summary>, resident_mb: Option<f64>) -> Vec<String> {
-    let share = |baseline: &Summary| format!("{:.0} %", summary.per_second / baseline.per_second * 100.0);
-    let number =
-        |value: Option<f64>, none: &str| value.map_or(none.to_owned(), |value| format!("{value:.1}"));
-    let whole = |value: Option<f64>| value.map_or(NONE.to_owned(), |value| format!("{value:.0}"));
+    let server = |cpu_s: Option<f64>| cpu_s.map_or(NOT_MEASURED.to_owned(), |cpu_s| format!("{cpu_s:.1}"));
     let all = summary
         .postgres_cpu_s
         .zip(summary.kafka_cpu_s)
@@ -385,15 +384,15 @@ fn row(name: &str, summary: &Summary, baseline: Option<&Summary>, resident_mb: O
     vec![
         name.to_owned(),
         format!("{:.0}{}", summary.per_second, if summary.disturbed { "*" } else { "" }),
-        baseline.map_or(NONE.to_owned(), share),
-        number(Some(summary.client_cpu_s), NONE),
-        number(summary.postgres_cpu_s, NOT_MEASURED),
-        number(summary.kafka_cpu_s, NOT_MEASURED),
-        number(all, NONE),
-        whole(Some(summary.wal_bytes)),
-        whole(summary.wal_bytes_without_images),
-        whole(resident_mb),
-        summary.other_cores.map_or(NONE.to_owned(), |cores| format!("{cores:.2}")),
+        share(summary.per_second, baseline.map(|baseline| baseline.per_second)),
+        format!("{:.1}", summary.client_cpu_s),
+        server(summary.postgres_cpu_s),
+        server(summary.kafka_cpu_s),
+        number(all, 1),
+        format!("{:.0}", summary.wal_bytes),
+        number(summary.wal_bytes_without_images, 0),
+        number(resident_mb, 0),
+        number(summary.other_cores, 2),
     ]
 }
 
@@ -445,8 +444,8 @@ impl Summary {
 }
 
 fn latencies(figures: &Results) -> Table {
-    let mut table = table();
-    table.set_header(["", "p50", "p95", "p99", "max", "relay\ncores", "peak\nMB", "other\ncores"]);
+    let mut table =
+        number_table(["", "p50", "p95", "p99", "max", "relay\ncores", "peak\nMB", "other\ncores"]);
     for latency in figures.latency.iter().filter_map(|latency| latency.figures.as_ref()) {
         let with = if latency.notify { "with" } else { "without" };
         let name = |what: &str| format!("{}/s {with} NOTIFY: {what}", latency.per_second);
@@ -454,14 +453,13 @@ fn latencies(figures: &Results) -> Table {
         let more = [
             format!("{:.2}", span.client_cpu_s / span.seconds),
             format!("{:.0}", latency.resident_mb),
-            span.other_cores.map_or(NONE.to_owned(), |cores| format!("{cores:.2}")),
+            number(span.other_cores, 2),
         ];
         table.add_row(times(name("commit to readable"), &latency.commit_to_readable, more));
         let none = || [(); 3].map(|()| String::new());
         table.add_row(times(name("schedule to readable"), &latency.scheduled_to_readable, none()));
         table.add_row(times(name("writer delay"), &latency.writer_late, none()));
     }
-    align_numbers(&mut table);
     table
 }
 
@@ -471,26 +469,21 @@ fn times<const N: usize>(name: String, times: &Quantiles, more: [String; N]) -> 
 }
 
 fn place_order(cost: &Cost) -> Table {
-    let mut table = table();
-    table.set_header(["", "p50 ms", "p95 ms", "p99 ms", "max ms", "WAL\nB/order", "cost at p50"]);
+    let mut table = number_table(["", "p50 ms", "p95 ms", "p99 ms", "max ms", "WAL\nB/order", "cost at p50"]);
     let mut add = |name: &str, variant: &Variant, percent: String| {
         let wal = format!("{:.0}", variant.wal_bytes);
         table.add_row(times(name.to_owned(), &variant.times, [wal, percent]));
     };
     add(&format!("without, {} orders", cost.orders), &cost.without, String::new());
     add("with", &cost.with, format!("{:+.1} %", cost.percent()));
-    align_numbers(&mut table);
     table
 }
 
 fn backlog(figures: &Results, drain: &BacklogDrain) -> Table {
-    let mut table = table();
-    table.set_header(["", "events/s", "vs small backlog"]);
+    let mut table = number_table(["", "events/s", "vs small backlog"]);
     let small_backlog_rate = figures.polling().map(|summary| summary.per_second);
     let mut add = |name: String, rate: f64| {
-        let share =
-            small_backlog_rate.map_or(NONE.to_owned(), |small| format!("{:.0} %", rate / small * 100.0));
-        table.add_row([name, format!("{rate:.0}"), share]);
+        table.add_row([name, format!("{rate:.0}"), share(rate, small_backlog_rate)]);
     };
     small_backlog_rate.into_iter().for_each(|rate| add("small backlog".to_owned(), rate));
     let held = if drain.held_snapshot { ", snapshot held" } else { "" };
@@ -498,7 +491,6 @@ fn backlog(figures: &Results, drain: &BacklogDrain) -> Table {
     for (tenth, rate) in (1..).zip(&drain.tenths) {
         add(format!("  part {tenth} of 10"), *rate);
     }
-    align_numbers(&mut table);
     table
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Op
     let pgbench_per_second = load::pgbench(state, args.shop_duration).await?;
     steps::prepare_servers(state).await?;
     let shop = shop::open(state, 0).await?;
-    let server = Server::at(&format!("http://{}", shop.orders))?;
+    let server = Server::at(&shop.orders_url)?;
     let run = async |plan| load::measure(plan, &server, Some(state), Some(&shop)).await;
     let capacity =
         |run: &Run| anyhow::Ok(run.completion.context("no order was completed")?.per_second as u32);

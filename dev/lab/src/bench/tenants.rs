@@ -24,10 +24,10 @@ use super::{
     latency::Quantiles,
     meter::Meter,
     seed::payload,
-    services::{migrate, start_publisher},
+    services::{URL_SETTING, start_publisher},
 };
+use crate::service_process::run_once;
 
-const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
 /// The number of outboxes is `--events` divided by this number, which gives 500 by default.
 const EVENTS_PER_OUTBOX: u64 = 400;
 /// One outbox in this many is active.
@@ -67,14 +67,14 @@ pub(super) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
         note(format_args!("  {outboxes} outbox(es), {active} active"));
         let create: String = (1..=outboxes).map(|n| format!("create schema if not exists t{n};")).collect();
         client.batch_execute(&create).await?;
-        let url = database::ConnectionString::with_schema(
-            &env.url(Part::Tenants)?,
-            if outboxes == 1 { "t1" } else { "t*" },
-        )?;
-        migrate("outbox-publisher", &["migrate"], (URL_SETTING, url.clone())).await?;
+        let schema = if outboxes == 1 { "t1" } else { "t*" };
+        let url = database::ConnectionString::with_schema(&env.url(Part::Tenants)?, schema)?;
+        run_once("outbox-publisher", &["migrate"], (URL_SETTING, url.clone())).await?;
         vacuum_and_checkpoint(&client).await?;
         let (arrivals, stop) = (Arrivals::default(), CancellationToken::new());
-        let reader = follow(&env.kafka()?, &topic, TIMEOUT, record_arrivals(&arrivals), stop.clone()).await?;
+        let shared = Arc::clone(&arrivals);
+        let record = move |record| locked(&shared).push((record, Instant::now()));
+        let reader = follow(&env.kafka()?, &topic, TIMEOUT, record, stop.clone()).await?;
         let publisher = start_publisher(env, Part::Tenants, &[(URL_SETTING, url)])?;
         tokio::time::sleep(SETTLE.min(2 * args.latency)).await;
 
@@ -108,11 +108,6 @@ pub(super) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
 
 fn locked(arrivals: &Arrivals) -> std::sync::MutexGuard<'_, Vec<(Received, Instant)>> {
     arrivals.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn record_arrivals(arrivals: &Arrivals) -> impl FnMut(Received) + Send + 'static {
-    let arrivals = Arc::clone(arrivals);
-    move |record| locked(&arrivals).push((record, Instant::now()))
 }
 
 /// Appends events to the outbox of `tenant` until `end`. Returns their commit times, in the order of their ids.

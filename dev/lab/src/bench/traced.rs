@@ -53,12 +53,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ve
     }
     let mut all = Vec::new();
     for (percent, drain, collector) in running {
-        let (check, drained) = drain.close().await?;
-        all.push(Traced {
-            percent,
-            drained: Checked::new(check, drained),
-            collected: collector.close().await?,
-        });
+        let drained = drain.close().await?;
+        all.push(Traced { percent, drained, collected: collector.close().await? });
     }
     Ok(all)
 }

@@ -146,7 +146,7 @@ pub(super) async fn check_all(state: &State, log: &mut StepLog) -> anyhow::Resul
 pub(super) async fn run(state: &State, log: &mut StepLog) -> anyhow::Result<Vec<Finding>> {
     note("  starting the shop: four services and two publishers");
     let mut shop = shop::open(state, 0).await?;
-    let server = Server::at(&format!("http://{}", shop.orders))?;
+    let server = Server::at(&shop.orders_url)?;
     let (orders, killed) = tokio::join!(place_all(&server), shop.kill(PUBLISHER));
     let orders = orders?;
     log.check(

@@ -89,7 +89,7 @@ async fn run_both(state: &State, way: WriteOrder) -> anyhow::Result<(Counts, Vec
     steps::prepare_servers(state).await?;
     note(format_args!("  {}: placing one order; the writer crashes between its two writes", way.name()));
     run_crashing_writer(state, way).await?;
-    steps::run_consumer(state, false).await?.must_succeed()?;
+    steps::run_consumer(state, false).await?;
     let (naive, examples) = count_outcomes(state).await?;
 
     note("  outbox: placing one order; the publisher crashes between sending and marking the row");
@@ -97,15 +97,15 @@ async fn run_both(state: &State, way: WriteOrder) -> anyhow::Result<(Counts, Vec
     if !steps::chaos_kill_publisher(state, 1, &steps::Delivery::default(), false).await?.crashed {
         bail!("the publisher did not crash as expected");
     }
-    steps::run_publisher(state, None, &steps::Delivery::default(), false).await?.must_succeed()?;
-    steps::run_consumer(state, false).await?.must_succeed()?;
+    steps::run_publisher(state, None, &steps::Delivery::default(), false).await?;
+    steps::run_consumer(state, false).await?;
     let (both, _) = count_outcomes(state).await?;
     Ok((naive, examples, both.since(naive)))
 }
 
 /// Runs the writer as a separate process, so that it can really crash.
 async fn run_crashing_writer(state: &State, way: WriteOrder) -> anyhow::Result<()> {
-    let database = operations::database_url(state.postgres_url()?, ORDERS)?;
+    let database = state.database_url(ORDERS)?;
     let end = tokio::process::Command::new(std::env::current_exe()?)
         .args(["dual-write", way.name(), "--database", &database, "--brokers", state.brokers()?])
         .status()

@@ -10,10 +10,7 @@ mod usage;
 
 use std::{process::ExitCode, time::Duration};
 
-use local_dev::{
-    local::State,
-    profile::{Profile, kafka_options},
-};
+use local_dev::{local::State, profile::Profile};
 use operations::shop::{
     CONSUMERS, ORDERS,
     client::Server,
@@ -123,7 +120,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             store_orders(state, count).await?;
         }
     }
-    let address = shop.as_ref().map_or(args.order_service, |shop| format!("http://{}", shop.orders));
+    let address = shop.as_ref().map_or(&args.order_service, |shop| &shop.orders_url);
     let plan = Plan {
         rate: args.rate,
         duration: args.duration,
@@ -138,7 +135,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state = state.filter(|_| !args.no_verify);
 
     let name_server = |error| failed_server::name(error, state.as_ref());
-    let server = args.login.server(&address)?;
+    let server = args.login.server(address)?;
     let run = measure(plan, &server, state.as_ref(), shop.as_ref()).await.map_err(name_server)?;
     let verified = match &state {
         Some(state) => {
@@ -181,7 +178,7 @@ async fn await_consumers(state: &State) -> anyhow::Result<()> {
     // Require several stable results in a row, because a group is briefly stable between the rounds of a cooperative
     // rebalance.
     const STABLE_POLLS: u32 = 3;
-    let client = messaging::group::Group::new(&kafka_options(state.brokers()?)?, "brew-load")?;
+    let client = messaging::group::Group::new(&state.kafka_options()?, "brew-load")?;
     let stable = async {
         for (_, group) in CONSUMERS {
             let mut polls = 0;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use local_dev::local::State;
+use local_dev::local::{State, runs};
 use reqwest::Url;
 use telemetry::output::note;
 use tokio::process::Command;
@@ -13,14 +13,14 @@ const MAX_SECONDS: u64 = 20;
 /// Runs `pgbench -c 8 -M prepared` at scale 10 in a temporary database. Returns its transactions per second, or `None`
 /// if pgbench is not installed.
 pub(crate) async fn pgbench(state: &State, duration: Duration) -> anyhow::Result<Option<f64>> {
-    if !Command::new("pgbench").arg("--version").output().await.is_ok_and(|output| output.status.success()) {
+    if !runs("pgbench", &["--version"]).await {
         note("pgbench is not installed, so its figure is left out");
         return Ok(None);
     }
     note("pgbench ...");
     let (admin, name) =
         (operations::connect(state.postgres_url()?).await?, format!("bench_{:08x}", fastrand::u32(..)));
-    let url = operations::database_url(state.postgres_url()?, &name)?;
+    let url = state.database_url(&name)?;
     admin.batch_execute(&format!("create database {name}")).await?;
     let output = async {
         run(&url, "-i -q -s 10").await?;

@@ -136,7 +136,7 @@ async fn visit(mut client: Orders, plan: Plan, number: u64, due: Instant) -> Out
     outcome
 }
 
-/// Places one order and returns the outcome. Retries use the same idempotency key, as those of a real client would.
+/// Places one order and returns the outcome. Retries keep the idempotency key, like a real client.
 async fn place(client: Orders, plan: Plan, request: &PlaceOrderRequest, due: Instant) -> Outcome {
     let (mut retries, mut last) = (0, String::new());
     let describe = |status: &Status| format!("{} ({:?})", status.message(), status.code());

@@ -20,8 +20,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let state = prepare(&args.profile).await?;
     let shop = open(&state, args.misbehave).await?;
-    line(format_args!("export BREW_ORDER_SERVICE=http://{}", shop.orders));
-    line(format_args!("export BREW_INVENTORY_SERVICE=http://{}", shop.inventory));
+    line(format_args!("export BREW_ORDER_SERVICE={}", shop.orders_url));
+    line(format_args!("export BREW_INVENTORY_SERVICE={}", shop.inventory_url));
     for (name, value) in state.jaeger().iter().flat_map(|jaeger| jaeger.variables()) {
         line(format_args!("export {name}={value}"));
     }

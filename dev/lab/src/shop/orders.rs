@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use operations::shop::client::{Orders, Server, status_text, trace_id};
+use operations::shop::client::{Server, status_text, trace_id};
 use proto::order::v1::{OrderStatus, WatchOrderRequest};
 
 use crate::sample_orders::order_request;
@@ -12,7 +12,6 @@ use crate::sample_orders::order_request;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The last known state of a watched order.
-#[derive(Debug, Clone)]
 pub(crate) struct WatchedOrder {
     pub(crate) order_id: String,
     pub(crate) status: OrderStatus,
@@ -43,42 +42,25 @@ pub(crate) async fn place_and_watch(
     let placed = client.place_order(request).await.context("failed to place an order")?;
     let trace_id = trace_id(&placed);
     let order_id = placed.into_inner().order.context("the response has no order")?.order_id;
-    let mut last = WatchedOrder {
-        order_id: order_id.clone(),
-        status: OrderStatus::Pending,
-        reason: String::new(),
-        took: Duration::ZERO,
-        trace_id,
+    let request = WatchOrderRequest { order_id: order_id.clone() };
+    let status = OrderStatus::Pending;
+    let mut last = WatchedOrder { order_id, status, reason: String::new(), took: Duration::ZERO, trace_id };
+
+    let watch = async {
+        let mut changes = client.watch_order(request).await?.into_inner();
+        let mut reported = None;
+        while let Some(change) = changes.message().await.context("failed to watch an order")? {
+            let order = change.order.context("the update has no order")?;
+            last.status = order.status();
+            last.reason = order.cancel_reason;
+            last.took = began.elapsed();
+            if reported.replace(last.status) != Some(last.status) {
+                changed(&last);
+            }
+        }
+        anyhow::Ok(())
     };
     // If the order is still unfinished after `DEADLINE`, return it with its last known status instead of failing.
-    let changed = |last: &mut WatchedOrder| {
-        last.took = began.elapsed();
-        changed(last);
-    };
-    let watched = tokio::time::timeout(DEADLINE, watch(&mut client, order_id, &mut last, changed)).await;
-    if let Ok(watched) = watched {
-        watched?;
-    }
-    last.took = began.elapsed();
-    Ok(last)
-}
-
-async fn watch(
-    client: &mut Orders,
-    order_id: String,
-    last: &mut WatchedOrder,
-    changed: impl Fn(&mut WatchedOrder),
-) -> anyhow::Result<()> {
-    let mut changes = client.watch_order(WatchOrderRequest { order_id }).await?.into_inner();
-    let mut reported = None;
-    while let Some(change) = changes.message().await.context("failed to watch an order")? {
-        let order = change.order.context("the update has no order")?;
-        last.status = order.status();
-        last.reason = order.cancel_reason;
-        if reported != Some(last.status) {
-            reported = Some(last.status);
-            changed(last);
-        }
-    }
-    Ok(())
+    tokio::time::timeout(DEADLINE, watch).await.unwrap_or(Ok(()))?;
+    Ok(WatchedOrder { took: began.elapsed(), ..last })
 }

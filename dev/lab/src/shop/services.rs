@@ -2,19 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use futures::future::join_all;
-use local_dev::{
-    local::{State, free_port},
-    profile::Profile,
-};
-use operations::{
-    database_url,
-    shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check},
-};
+use local_dev::{local::State, profile::Profile};
+use operations::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check};
 
 use crate::{
-    service_process::{ServiceProcess, shop_partitions},
+    service_process::{ServiceProcess, free_address, shop_partitions},
     steps,
 };
 
@@ -31,10 +25,8 @@ struct Spec {
 
 /// A running shop. Dropping it kills its processes.
 pub(crate) struct Shop {
-    /// The gRPC address of order-service.
-    pub(crate) orders: String,
-    /// The gRPC address of inventory-service.
-    pub(crate) inventory: String,
+    pub(crate) orders_url: String,
+    pub(crate) inventory_url: String,
     pub(crate) consumer_admin_urls: Vec<String>,
     running: Vec<(Spec, Option<ServiceProcess>)>,
 }
@@ -60,8 +52,9 @@ pub(crate) async fn open(state: &State, misbehave_percent: u64) -> anyhow::Resul
         let process = ServiceProcess::start(spec.name, &spec.settings)?;
         running.push((spec, Some(process)));
     }
-    let mut shop = Shop { orders, inventory, consumer_admin_urls, running };
-    shop.wait_until_listening().await?;
+    let [orders_url, inventory_url] = [&orders, &inventory].map(|address| format!("http://{address}"));
+    let mut shop = Shop { orders_url, inventory_url, consumer_admin_urls, running };
+    shop.wait_until_listening(&orders).await?;
     for database in [ORDERS, INVENTORY, PAYMENTS] {
         await_restore_check(&state.open(database).await?, RESTORE_CHECK_WAIT).await?;
     }
@@ -73,21 +66,8 @@ fn specs(
     [orders, inventory, gateway]: [&str; 3],
     misbehave_percent: u64,
 ) -> anyhow::Result<Vec<Spec>> {
-    let url = |database| anyhow::Ok(database_url(state.postgres_url()?, database)?);
     let brokers = || ("BREW__KAFKA__BROKERS", state.brokers().unwrap_or_default().to_owned());
-    let database = |name| anyhow::Ok(("BREW__DATABASE__URL", url(name)?));
-    let publisher = || {
-        anyhow::Ok(Spec {
-            name: "outbox-publisher",
-            settings: vec![
-                brokers(),
-                shop_partitions(),
-                ("BREW__SOURCES__ORDERS__URL", url(ORDERS)?),
-                ("BREW__SOURCES__INVENTORY__URL", url(INVENTORY)?),
-                ("BREW__SOURCES__PAYMENTS__URL", url(PAYMENTS)?),
-            ],
-        })
-    };
+    let database = |name| anyhow::Ok(("BREW__DATABASE__URL", state.database_url(name)?));
     let mut specs = vec![
         Spec {
             name: "payment-gateway",
@@ -116,7 +96,14 @@ fn specs(
         },
     ];
     for _ in 0..PUBLISHERS {
-        specs.push(publisher()?);
+        let settings = vec![
+            brokers(),
+            shop_partitions(),
+            ("BREW__SOURCES__ORDERS__URL", state.database_url(ORDERS)?),
+            ("BREW__SOURCES__INVENTORY__URL", state.database_url(INVENTORY)?),
+            ("BREW__SOURCES__PAYMENTS__URL", state.database_url(PAYMENTS)?),
+        ];
+        specs.push(Spec { name: "outbox-publisher", settings });
     }
     if let Ok(jaeger) = state.jaeger() {
         specs.iter_mut().for_each(|spec| spec.settings.extend(jaeger.variables()));
@@ -125,8 +112,7 @@ fn specs(
 }
 
 impl Shop {
-    /// Returns the number of the shop's processes. [`Self::kill`] and [`Self::restart`] take an index below this
-    /// number.
+    /// The number of processes. [`Self::kill`] and [`Self::restart`] take an index below it.
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
@@ -139,12 +125,10 @@ impl Shop {
     }
 
     /// Waits up to 20 s until order-service accepts connections. Fails if any process exits.
-    async fn wait_until_listening(&mut self) -> anyhow::Result<()> {
+    async fn wait_until_listening(&mut self, orders: &str) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
-        while tokio::net::TcpStream::connect(&self.orders).await.is_err() {
-            if tokio::time::Instant::now() > deadline {
-                bail!("cannot connect to order-service");
-            }
+        while tokio::net::TcpStream::connect(orders).await.is_err() {
+            ensure!(tokio::time::Instant::now() <= deadline, "cannot connect to order-service");
             for process in self.running.iter_mut().filter_map(|(_, process)| process.as_mut()) {
                 process.ensure_running()?;
             }
@@ -179,8 +163,4 @@ impl Shop {
             results.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
         if errors.is_empty() { Ok(()) } else { bail!("{}", errors.join("; ")) }
     }
-}
-
-fn free_address() -> anyhow::Result<String> {
-    Ok(format!("127.0.0.1:{}", free_port()?))
 }

@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use anyhow::Context;
+use backon::{ConstantBuilder, Retryable};
 use futures::StreamExt;
 use local_dev::{local::State, profile::Profile};
 use operations::shop::{
@@ -14,7 +15,6 @@ use operations::shop::{
 };
 use proto::inventory::v1::RestockRequest;
 use telemetry::output::{line, note};
-use tokio::sync::Mutex;
 
 use super::{
     customers::Customers,
@@ -84,17 +84,16 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         "seed={seed} orders={} kills={} misbehave={} cancel={}",
         args.orders, args.kills, args.misbehave, args.cancel
     ));
-    let shop = open(&state, args.misbehave).await?;
+    let mut shop = open(&state, args.misbehave).await?;
     if let (Some(sku), Some(quantity)) = (&args.sku, args.restock) {
-        restock(&shop.inventory, sku, quantity).await?;
+        restock(&shop.inventory_url, sku, quantity).await?;
     }
     if args.backlog {
         pause_orders_outbox(&state, true).await?;
     }
-    let customers = customers(Server::at(&format!("http://{}", shop.orders))?, ACCEPT_TIMEOUT);
-    let shop = Mutex::new(shop);
+    let customers = customers(Server::at(&shop.orders_url)?, ACCEPT_TIMEOUT);
     let (accepted, killed) =
-        tokio::join!(place_all(&customers, args.orders), kill_some(&shop, args.kills, seed));
+        tokio::join!(place_all(&customers, args.orders), kill_some(&mut shop, args.kills, seed));
     let (accepted, killed) = (accepted?, killed?);
     line(format_args!("accepted={accepted}"));
     if args.backlog {
@@ -110,7 +109,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         line(format_args!("orders {status}={count}"));
     }
     line(verify::summary(&findings));
-    shop.into_inner().close().await?;
+    shop.close().await?;
     Ok(verify::exit_code(&findings))
 }
 
@@ -123,18 +122,18 @@ async fn pause_orders_outbox(state: &State, paused: bool) -> anyhow::Result<()> 
 
 /// Adds `quantity` units of `sku` to the stock. Retries with the same idempotency key for up to 20 s, because
 /// inventory-service may still be starting.
-async fn restock(address: &str, sku: &str, quantity: i32) -> anyhow::Result<()> {
-    let server = Server::at(&format!("http://{address}"))?;
+async fn restock(url: &str, sku: &str, quantity: i32) -> anyhow::Result<()> {
+    let server = Server::at(url)?;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let idempotency_key = uuid::Uuid::new_v4().to_string();
     let request = RestockRequest { sku: sku.to_owned(), quantity, idempotency_key };
-    loop {
-        let sent = async { anyhow::Ok(server.inventory().await?.restock(request.clone()).await?) }.await;
-        if sent.is_ok() || tokio::time::Instant::now() > deadline {
-            return sent.map(drop).context("failed to restock");
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let send = || async { anyhow::Ok(server.inventory().await?.restock(request.clone()).await?) };
+    let pauses = ConstantBuilder::new().with_delay(Duration::from_millis(50)).without_max_times();
+    send.retry(pauses)
+        .when(|_| tokio::time::Instant::now() <= deadline)
+        .await
+        .context("failed to restock")?;
+    Ok(())
 }
 
 async fn place_all(customers: &Customers<'_>, orders: u64) -> anyhow::Result<u64> {
@@ -153,13 +152,12 @@ async fn place_all(customers: &Customers<'_>, orders: u64) -> anyhow::Result<u64
 
 /// Kills and restarts one process at a time, on the schedule that `seed` determines. No process is killed a second time
 /// before every process has been killed once. Returns the number of kills per service.
-async fn kill_some(shop: &Mutex<Shop>, kills: u32, seed: u64) -> anyhow::Result<BTreeMap<&'static str, u32>> {
+async fn kill_some(shop: &mut Shop, kills: u32, seed: u64) -> anyhow::Result<BTreeMap<&'static str, u32>> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut killed = BTreeMap::new();
     let mut remaining: Vec<usize> = Vec::new();
     for _ in 0..kills {
         tokio::time::sleep(Duration::from_millis(random.u64(200..1000))).await;
-        let mut shop = shop.lock().await;
         if remaining.is_empty() {
             remaining = (0..shop.len()).collect();
             random.shuffle(&mut remaining);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use local_dev::{local::State, profile::kafka_options};
+use events::topic::ORDERS;
+use local_dev::local::State;
 use messaging::admin;
 use operations::topics::{self, PARTITIONS, TopicNames};
 
@@ -13,17 +14,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {
-    Ok(topics::create(&kafka_options(state.brokers()?)?, &TopicNames::SHOP, PARTITIONS, None).await?)
+    Ok(topics::create(&state.kafka_options()?, &TopicNames::SHOP, PARTITIONS, None).await?)
 }
 
-/// Returns the end offset of each partition of `topic`.
-pub(crate) async fn end_offsets(state: &State, topic: &str) -> anyhow::Result<Vec<i64>> {
-    let ranges = admin::offsets(&kafka_options(state.brokers()?)?, topic, TIMEOUT).await?;
+/// Returns the end offset of each partition of the orders topic.
+pub(crate) async fn end_offsets(state: &State) -> anyhow::Result<Vec<i64>> {
+    let ranges = admin::offsets(&state.kafka_options()?, ORDERS, TIMEOUT).await?;
     Ok(ranges.into_iter().map(|range| range.end).collect())
 }
 
-/// Counts the records that a `read_committed` consumer receives from `topic`.
-pub(crate) async fn committed_records(state: &State, topic: &str) -> anyhow::Result<u64> {
+/// Counts the records that a `read_committed` consumer receives from the orders topic.
+pub(crate) async fn committed_records(state: &State) -> anyhow::Result<u64> {
     let count = |all: &mut u64, _| *all += 1;
-    Ok(messaging::reader::fold(&kafka_options(state.brokers()?)?, topic, READ_TIMEOUT, 0, count).await?)
+    Ok(messaging::reader::fold(&state.kafka_options()?, ORDERS, READ_TIMEOUT, 0, count).await?)
 }

@@ -8,7 +8,7 @@ mod tables;
 
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::ensure;
 use clap::Subcommand;
 use local_dev::{local::State, profile::Profile};
 use telemetry::output::line;
@@ -80,20 +80,18 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::OutboxPending => line(outbox_pending(&state).await?),
         Command::ChaosKillPublisher { batch_size, delivery } => {
             let run = chaos_kill_publisher(&state, batch_size, &delivery, true).await?;
-            if !run.crashed {
-                bail!("the publisher did not reach its crash point ({})", run.end);
-            }
+            ensure!(run.crashed, "the publisher did not reach its crash point ({})", run.end);
         }
         Command::RunPublisher { batch_size, delivery } => {
-            run_publisher(&state, batch_size, &delivery, true).await?.must_succeed()?;
+            run_publisher(&state, batch_size, &delivery, true).await?;
         }
         Command::RunConsumer => {
-            run_consumer(&state, true).await?.must_succeed()?;
+            run_consumer(&state, true).await?;
         }
         Command::DupCount => line(dup_count(&state).await?),
         Command::EndOffsets => {
-            print_end_offsets(&end_offsets(&state, events::topic::ORDERS).await?);
-            let committed = committed_records(&state, events::topic::ORDERS).await?;
+            print_end_offsets(&end_offsets(&state).await?);
+            let committed = committed_records(&state).await?;
             line(format_args!("{} records:     {committed:>6}", events::topic::ORDERS));
         }
     }

@@ -9,13 +9,12 @@ use operations::shop::client::{Orders, Server};
 use super::service;
 use crate::{
     sample_orders::{MENU, order_request},
-    service_process::ServiceProcess,
+    service_process::{ServiceProcess, free_address},
 };
 
 /// Starts order-service, places `count` orders and stops it. Returns a summary line.
 pub(crate) async fn run_service(state: &State, count: u32) -> anyhow::Result<String> {
-    let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    let address = format!("127.0.0.1:{port}");
+    let address = free_address()?;
     let mut command = service::order_service(state)?;
     let mut process = ServiceProcess::spawn("order-service", command.env("BREW__GRPC__ADDRESS", &address))?;
     let placed = place(&address, count, &mut process).await;

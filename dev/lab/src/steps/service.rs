@@ -8,10 +8,7 @@ use std::{
 use anyhow::{Context, bail};
 use local_dev::{local::State, service_command};
 use nix::sys::signal::Signal;
-use operations::{
-    database_url,
-    shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS},
-};
+use operations::shop::{INVENTORY, ORDERS};
 use telemetry::output::line;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -43,28 +40,13 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn must_succeed(self) -> anyhow::Result<Self> {
+    fn must_succeed(self) -> anyhow::Result<Self> {
         if self.end.success() { Ok(self) } else { bail!("the service exited with {}", self.end) }
     }
 
     pub(crate) fn starting_with(&self, prefix: &str) -> usize {
         self.lines.iter().filter(|line| line.starts_with(prefix)).count()
     }
-}
-
-pub(crate) async fn migrate(state: &State) -> anyhow::Result<()> {
-    let services = [
-        ("order-service", ORDERS),
-        ("inventory-service", INVENTORY),
-        ("payment-service", PAYMENTS),
-        ("payment-gateway", GATEWAY),
-    ];
-    for (name, database) in services {
-        let mut command = service_command(name)?;
-        command.env("BREW__DATABASE__URL", database_url(state.postgres_url()?, database)?);
-        run(command.arg("migrate"), false).await?.must_succeed()?;
-    }
-    Ok(())
 }
 
 /// Runs a publisher for order-service's outbox, and makes it crash. The crash happens after Kafka has acknowledged the
@@ -92,23 +74,25 @@ pub(crate) async fn run_publisher(
     echo: bool,
 ) -> anyhow::Result<Run> {
     let mut publisher = publisher(state, delivery)?;
-    publisher.env("BREW__SOURCES__INVENTORY__URL", database_url(state.postgres_url()?, INVENTORY)?);
-    if let Some(size) = batch_size {
-        publisher.args(["--batch-size", &size.to_string()]);
-    }
-    run(&mut publisher, echo).await
+    publisher.env("BREW__SOURCES__INVENTORY__URL", state.database_url(INVENTORY)?);
+    publisher.args(batch_size.map(|size| format!("--batch-size={size}")));
+    run(&mut publisher, echo).await?.must_succeed()
 }
 
 pub(crate) async fn run_consumer(state: &State, echo: bool) -> anyhow::Result<Run> {
-    let mut consumer = inventory_service(state)?;
-    consumer.args(["--exit-when-idle", "--print-records"]);
-    run(&mut consumer, echo).await
+    let mut consumer = service_command("inventory-service")?;
+    consumer
+        .args(["--exit-when-idle", "--print-records"])
+        .env("BREW__DATABASE__URL", state.database_url(INVENTORY)?)
+        .env("BREW__GRPC__ADDRESS", "127.0.0.1:0")
+        .env("BREW__KAFKA__BROKERS", state.brokers()?);
+    run(&mut consumer, echo).await?.must_succeed()
 }
 
 pub(crate) fn order_service(state: &State) -> anyhow::Result<Command> {
     let mut command = service_command("order-service")?;
     command
-        .env("BREW__DATABASE__URL", database_url(state.postgres_url()?, ORDERS)?)
+        .env("BREW__DATABASE__URL", state.database_url(ORDERS)?)
         .env("BREW__KAFKA__BROKERS", state.brokers()?)
         // Turn off order-service's background tasks, so that only the user's commands change the data.
         .env("BREW__ORDERS__BACKGROUND", "false")
@@ -118,21 +102,12 @@ pub(crate) fn order_service(state: &State) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-fn inventory_service(state: &State) -> anyhow::Result<Command> {
-    let mut command = service_command("inventory-service")?;
-    command
-        .env("BREW__DATABASE__URL", database_url(state.postgres_url()?, INVENTORY)?)
-        .env("BREW__GRPC__ADDRESS", "127.0.0.1:0")
-        .env("BREW__KAFKA__BROKERS", state.brokers()?);
-    Ok(command)
-}
-
 fn publisher(state: &State, delivery: &Delivery) -> anyhow::Result<Command> {
     let mut command = service_command("outbox-publisher")?;
     command
         .args(["--exit-when-drained", "--print-records"])
         .envs([shop_partitions()])
-        .env("BREW__SOURCES__ORDERS__URL", database_url(state.postgres_url()?, ORDERS)?)
+        .env("BREW__SOURCES__ORDERS__URL", state.database_url(ORDERS)?)
         .env("BREW__SOURCES__ORDERS__DELIVERY", &delivery.delivery)
         .env("BREW__KAFKA__BROKERS", state.brokers()?);
     Ok(command)

@@ -6,7 +6,7 @@ use operations::{
     shop::{DATABASES, INVENTORY, ORDERS, existing_databases},
 };
 
-use super::service;
+use crate::service_process::run_once;
 
 /// Creates the missing databases and runs each service's migrations.
 pub(crate) async fn db_init(state: &State) -> anyhow::Result<()> {
@@ -15,7 +15,13 @@ pub(crate) async fn db_init(state: &State) -> anyhow::Result<()> {
     for name in DATABASES.iter().filter(|name| !existing.iter().any(|found| found == *name)) {
         admin.batch_execute(&format!("create database {name}")).await?;
     }
-    service::migrate(state).await
+
+    // Each database has the name of its service.
+    for database in DATABASES {
+        let url = ("BREW__DATABASE__URL", state.database_url(database)?);
+        run_once(&database.replace('_', "-"), &["migrate"], url).await?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn db_count(state: &State) -> anyhow::Result<i64> {

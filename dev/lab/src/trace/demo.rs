@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use local_dev::{
     local::{self, State},
     profile::Profile,
@@ -40,9 +40,9 @@ async fn trace_one_order(profile: &Profile, state: State, args: DemoArgs) -> any
     let shop = shop::open(&state, 0).await?;
     note(format_args!("brewctl order place {}", args.lines.join(" ")));
     let place = [vec!["place".to_owned()], args.lines].concat();
-    let order_id = order(&state, &shop.orders, &place).await?;
+    let order_id = order(&state, &shop.orders_url, &place).await?;
     note(format_args!("brewctl order watch {order_id}"));
-    let changes = order(&state, &shop.orders, &["watch".to_owned(), order_id.clone()]).await?;
+    let changes = order(&state, &shop.orders_url, &["watch".to_owned(), order_id.clone()]).await?;
     changes.lines().for_each(line);
     note(format_args!("brewctl trace {order_id} --check"));
     // Keep the shop running until the trace is complete. inventory-service and payment-service still have to process
@@ -56,11 +56,11 @@ async fn trace_one_order(profile: &Profile, state: State, args: DemoArgs) -> any
 }
 
 /// Runs `brewctl order` as a user would, and returns its output.
-async fn order(state: &State, address: &str, arguments: &[String]) -> anyhow::Result<String> {
+async fn order(state: &State, url: &str, arguments: &[String]) -> anyhow::Result<String> {
     let output = Command::new(std::env::current_exe()?)
         .arg("order")
         .args(arguments)
-        .env("BREW_ORDER_SERVICE", format!("http://{address}"))
+        .env("BREW_ORDER_SERVICE", url)
         .envs(state.jaeger()?.variables())
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())
@@ -68,8 +68,6 @@ async fn order(state: &State, address: &str, arguments: &[String]) -> anyhow::Re
         .output()
         .await
         .context("failed to run `brewctl order`")?;
-    if !output.status.success() {
-        bail!("`brewctl order` exited with {}", output.status);
-    }
+    ensure!(output.status.success(), "`brewctl order` exited with {}", output.status);
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }

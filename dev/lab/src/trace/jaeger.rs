@@ -123,7 +123,7 @@ impl Jaeger {
         format!("{}/trace/{trace_id}", page.trim_end_matches('/'))
     }
 
-    /// Returns the order's traces, ignoring those that started before `since`. More than one trace indicates a bug.
+    /// Returns the order's traces that started at or after `since`. More than one trace indicates a bug.
     pub(crate) async fn traces_of(&self, order_id: &str, since: SystemTime) -> anyhow::Result<Vec<Trace>> {
         let start = since.duration_since(SystemTime::UNIX_EPOCH)?.as_micros().to_string();
         let client = telemetry::proxy::client_for(&self.url).timeout(TIMEOUT).build()?;

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
-use super::check::{Check, show};
+use super::check::{Check, report};
 use crate::selection::Target;
 use handler::Handler;
 use program::{Program, STEP_TIMEOUT};
@@ -49,7 +49,6 @@ const WRONG_ERROR_HANDLING: &str =
 const WRONG_TRANSACTION: &str =
     "accept the id and apply the event in one transaction, and commit the offset or answer after it";
 
-/// The arguments of `brewctl inbox selftest`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The consumer's own URL of its database, without Brew's ?schema=. The command gets it in DATABASE_URL.
@@ -84,7 +83,6 @@ pub(crate) struct Args {
     command: Vec<String>,
 }
 
-/// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
 pub(crate) async fn run(args: &Args, target: &Target) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(args.payload.contains("{id}"), "--payload must contain {{id}}");
     let interrupt = Interrupt::listen()?;
@@ -127,8 +125,7 @@ pub(crate) async fn run(args: &Args, target: &Target) -> anyhow::Result<ExitCode
         }
         checks?
     };
-    show(&checks, args.json)?;
-    Ok(if checks.iter().all(Check::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    report(&checks, args.json)
 }
 
 struct Test<'a> {
@@ -215,13 +212,9 @@ impl Test<'_> {
             )
         });
         let lock_table = Some(format!("lock table {table} in exclusive mode"));
+        let commit_wait = if is_handler { Duration::ZERO } else { AUTO_COMMIT_WAIT };
         for (name, event, lock, wait) in [
-            (
-                "a crash before the effect",
-                before_effect,
-                lock_table,
-                if is_handler { Duration::ZERO } else { AUTO_COMMIT_WAIT },
-            ),
+            ("a crash before the effect", before_effect, lock_table, commit_wait),
             ("a crash before the inbox insert", before_inbox, take_id, Duration::ZERO),
         ] {
             let Some(lock) = lock else {
