@@ -50,7 +50,7 @@ pub async fn missing_migrations(
 pub(crate) async fn applied_migrations(client: &Client) -> Result<Vec<String>, Error> {
     let readable = "
         select name from unnest('{outbox_migrations, seaql_migrations}'::text[]) name
-         where has_table_privilege(to_regclass(name), 'select')";
+         where has_table_privilege(to_regclass(name), 'select') and not row_security_active(to_regclass(name))";
     let mut applied = Vec::new();
     for table in client.query_typed(readable, &[]).await? {
         let versions = format!("select array(select version::text from {})", table.try_get::<_, &str>(0)?);

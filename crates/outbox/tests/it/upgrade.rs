@@ -65,6 +65,10 @@ async fn schema_check_fails_only_for_an_old_outbox_even_without_its_history() {
     install(&client, &all, None).await.unwrap();
     database.execute("insert into outbox_migrations values ('outbox_9999_later', 0)").await;
     assert!(!is_outdated().await, "the schema is newer");
+    database.execute("alter table outbox_migrations enable row level security").await;
+    client.batch_execute("set role pg_read_all_data; set row_security = off").await.unwrap();
+    assert!(!is_outdated().await, "row-level security hides the history");
+    client.batch_execute("reset role").await.unwrap();
     rename("outbox_migrations", "hidden").await;
     assert!(!is_outdated().await, "the catalog shows the current version");
 }
