@@ -48,6 +48,9 @@ pub enum Error {
     /// The outbox lacks a migration.
     #[error("the outbox must be upgraded with `outbox-publisher migrate`")]
     Outdated,
+    /// A connector's spill lacks a migration. The text is the `migrate` command that selects the spill's schema.
+    #[error("the outbox must be upgraded with `{0}`")]
+    OutdatedSpill(String),
     /// An operator tried to redrive, skip or discard a row that is neither parked (set aside for an operator) nor
     /// waiting for a retry. The row is pending, is published or does not exist.
     #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
@@ -100,7 +103,7 @@ impl Error {
     /// Whether the URL or the installation is invalid, so that a retry cannot help.
     #[must_use]
     pub fn needs_operator(&self) -> bool {
-        matches!(self, Self::Invalid { .. } | Self::UnreachedSchema | Self::Outdated)
+        matches!(self, Self::Invalid { .. } | Self::UnreachedSchema | Self::Outdated | Self::OutdatedSpill(_))
     }
 
     /// Whether the server has refused to continue the replication stream, or has sent an undecodable message.

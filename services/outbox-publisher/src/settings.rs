@@ -80,7 +80,7 @@ pub struct Settings {
 impl Settings {
     /// Loads the settings from the defaults, the environment and `inputs`. Each command validates them before use.
     pub fn load(inputs: &Inputs) -> Result<Self, settings::Error> {
-        let connector = inputs.debezium.as_deref().map(connector::Source::read).transpose();
+        let connector = inputs.debezium.as_deref().map(connector::Source::from_option).transpose();
         let connector = connector.map_err(|why| invalid("--debezium", why))?;
 
         let mut settings = read_with_default_source(inputs, connector.as_ref())?;
@@ -342,6 +342,18 @@ mod tests {
 
         assert_eq!(defaults.upkeep, relay::UpkeepOptions::default());
         assert_eq!(defaults.relay, relay::Options::default());
+    }
+
+    #[test]
+    fn advice_to_migrate_a_spill_repeats_the_debezium_option() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let options = "transforms=outbox\ntransforms.outbox.type=io.debezium.transforms.outbox.EventRouter\n\
+            key.converter=StringConverter\nvalue.converter=StringConverter";
+        std::fs::write(&file, options).unwrap();
+
+        let command = connector::Source::from_option(file.path()).unwrap().for_relay().migrate_command;
+
+        assert_eq!(command, format!("outbox-publisher migrate --debezium {}", file.path().display()));
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub(crate) async fn await_takeover(setup: &Setup, connector: &Connector) -> Resu
                     logged_step = step;
                 }
             }
-            Err(error @ outbox::Error::Outdated) if setup.mode == Mode::UntilDrained => {
+            Err(error @ outbox::Error::OutdatedSpill(_)) if setup.mode == Mode::UntilDrained => {
                 return Err(Error::NeedsOperator(setup.source.name.clone(), error));
             }
             Err(error) => report_failure(setup, &error, &errors),
@@ -69,6 +69,7 @@ async fn try_takeover(setup: &Setup, connector: &Connector) -> Result<Takeover, 
     let is_waiting = awaits_connector(&client, &connector.definition).await?;
     match take_over(&mut client, &connector.definition, &migrations, schema.as_deref()).await {
         Err(reason @ outbox::Error::NotReadyForCdc { .. }) if is_waiting => Ok(Takeover::Waiting(reason)),
+        Err(outbox::Error::Outdated) => Err(outbox::Error::OutdatedSpill(connector.migrate_command.clone())),
         result => result.map(|()| Takeover::Done),
     }
 }

@@ -14,6 +14,8 @@ pub struct Connector {
     pub definition: Definition,
     /// The name that a new spill gets.
     pub outbox_name: String,
+    /// The command that upgrades the spill, for an operator.
+    pub migrate_command: String,
     /// Maps rows to events.
     pub router: Arc<dyn Router>,
     /// The settings of new topics. Without groups, the broker decides whether it creates a missing topic.

@@ -66,7 +66,10 @@ impl Source {
         found.warnings.extend_from_slice(&self.connector.objections);
 
         if found.is_taken_over {
-            outbox::install::require_current(client).await?;
+            outbox::install::require_current(client).await.map_err(|error| match error {
+                outbox::Error::Outdated => outbox::Error::OutdatedSpill(self.migrate_command.clone()),
+                other => other,
+            })?;
             if let Some(stream) = status(client).await?.filter(|stream| stream.slot != definition.slot) {
                 found.problems.push(format!(
                     "this outbox belongs to the slot {}, and each connector needs its own ?schema= in the database URL",

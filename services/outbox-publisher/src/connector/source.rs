@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use messaging::{KafkaOptions, admin::TopicGroup};
+use outbox::{drift::MIGRATE, shell_word};
 
 use super::{Refusal, options::Connector, refuse, router::EventRouter, topic_groups};
 use crate::names;
@@ -26,6 +27,8 @@ const CONNECTION: [(&str, &str); 9] = [
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(crate) connector: Connector,
+    /// The command that upgrades the spill.
+    pub(crate) migrate_command: String,
     pub(super) router: Arc<EventRouter>,
     topic_groups: Vec<TopicGroup>,
 }
@@ -49,13 +52,21 @@ impl Source {
                 vec![topic_groups::broker_defaults(&connector)?]
             }
         };
-        Ok(Self { router: Arc::new(EventRouter::new(&connector)?), topic_groups, connector })
+        let router = Arc::new(EventRouter::new(&connector)?);
+        Ok(Self { connector, migrate_command: MIGRATE.to_owned(), router, topic_groups })
+    }
+
+    /// Reads the file of `--debezium`. That option can supply the database and the schema, so `migrate` needs it too.
+    pub(crate) fn from_option(path: &Path) -> Result<Self, Refusal> {
+        let migrate_command = format!("{MIGRATE} --debezium {}", shell_word(&path.to_string_lossy()));
+        Ok(Self { migrate_command, ..Self::read(path)? })
     }
 
     pub(crate) fn for_relay(&self) -> relay::connector::Connector {
         relay::connector::Connector {
             definition: self.connector.definition(),
             outbox_name: names::derive(&self.default_schema()),
+            migrate_command: self.migrate_command.clone(),
             router: self.router.clone(),
             topic_groups: self.topic_groups.clone(),
         }
