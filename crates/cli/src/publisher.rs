@@ -176,10 +176,12 @@ impl PublisherSelector {
         let target = &self.databases.target;
         let options = target.advisor().shared();
         let variable = |file: &PathBuf| format!("BREW_CONFIG={}", shell_word(&file.to_string_lossy()));
+        let connector = |file: &PathBuf| format!("--debezium {}", shell_word(&file.to_string_lossy()));
 
         Selection {
             options: Vec::from_iter(options.strip_prefix(' ').map(str::to_owned)),
             variables: target.config.iter().map(variable).collect(),
+            connector: self.connector.debezium.as_ref().map(connector),
         }
     }
 }

@@ -5,6 +5,7 @@ mod args;
 use anyhow::{Context, bail, ensure};
 use args::{Args, Command};
 use clap::Parser;
+use outbox::{admin::finding::Selection, shell_word};
 use outbox_publisher::{
     await_schema, bridge, doctor, dry_run, migrate,
     output::{print_line, print_progress},
@@ -22,12 +23,15 @@ async fn main() -> anyhow::Result<()> {
 
     // `bridge` has its own --debezium.
     let debezium = args.connector.debezium.filter(|_| !matches!(args.command, Some(Command::Bridge(_))));
+    let connector =
+        debezium.as_ref().map(|file| format!("--debezium {}", shell_word(&file.to_string_lossy())));
+    let selection = Selection { connector, ..Selection::default() };
     let loaded = Settings::load(&Inputs { file: args.config, debezium, ..Inputs::default() });
     // `doctor` lists invalid settings in its report.
     if let Some(Command::Doctor(doctor::Args { topic, json })) = &args.command {
         runtime::fault::arm_from_env()?;
         let report = doctor::check(loaded, topic, print_progress).await;
-        print_line(if *json { report.to_json() } else { report.display(&Default::default()) });
+        print_line(if *json { report.to_json() } else { report.display(&selection) });
         ensure!(report.problem_count() == 0, "{} problem(s) found", report.problem_count());
         return Ok(());
     }
@@ -45,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
     let run = async {
         match args.command {
             Some(Command::Migrate(args)) => {
-                print_migration(migrate::run(settings, &args, print_progress).await)?
+                print_migration(migrate::run(settings, &args, print_progress).await, &selection)?
             }
             Some(Command::Bridge(args)) => bridge::run(settings, &args).await?,
             Some(Command::SetupCdc { check, remove }) => setup_cdc(settings, check, remove).await?,
@@ -63,12 +67,12 @@ async fn main() -> anyhow::Result<()> {
     result
 }
 
-fn print_migration(report: migrate::Report) -> anyhow::Result<()> {
+fn print_migration(report: migrate::Report, selection: &Selection) -> anyhow::Result<()> {
     report.warnings.iter().for_each(print_progress);
     report.script.iter().for_each(print_line);
-    report.results.iter().for_each(print_line);
+    report.results.iter().for_each(|result| print_line(result.display(selection)));
     match report.failure {
-        Some(failure) => bail!("{failure}"),
+        Some(failure) => bail!("{}", failure.display(selection)),
         None => Ok(()),
     }
 }

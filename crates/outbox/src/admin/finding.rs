@@ -107,6 +107,8 @@ pub struct Selection {
     pub options: Vec<String>,
     /// The variables of `outbox-publisher`, such as `BREW_CONFIG=brew.toml`.
     pub variables: Vec<String>,
+    /// The option `--debezium FILE`, which can supply the database and the schema. Only `migrate` gets it.
+    pub connector: Option<String>,
 }
 
 /// A text for an operator, divided into prose and commands.
@@ -128,10 +130,22 @@ impl Advice {
     #[must_use]
     pub fn display<'a>(&'a self, selection: &'a Selection) -> impl Display {
         fmt::from_fn(move |f| {
-            self.0.iter().try_for_each(|part| match part {
-                Part::Prose(prose) => f.write_str(prose),
-                Part::Command(command) => f.write_str(&command.with(selection)),
-            })
+            let mut parts = self.0.iter().peekable();
+            while let Some(part) = parts.next() {
+                match part {
+                    Part::Prose(prose) => f.write_str(prose)?,
+                    Part::Command(command) => f.write_str(&command.with(selection))?,
+                }
+
+                // clap refuses a second `--debezium`.
+                if let Part::Command(Command::Brewctl("migrate") | Command::Either("migrate")) = part
+                    && let Some(connector) = &selection.connector
+                    && !matches!(parts.peek(), Some(Part::Prose(rest)) if rest.starts_with(" --debezium"))
+                {
+                    write!(f, " {connector}")?;
+                }
+            }
+            Ok(())
         })
     }
 }
@@ -214,6 +228,7 @@ mod tests {
         let selection = Selection {
             options: vec!["--config a.toml".to_owned()],
             variables: vec!["BREW_CONFIG=a.toml".to_owned()],
+            connector: None,
         };
 
         assert_eq!(
@@ -221,6 +236,18 @@ mod tests {
             "PROBLEM  sources.a: see `brewctl outbox parked --config a.toml`\n         \
              fix: run brewctl migrate --config a.toml --adopt, `BREW_CONFIG=a.toml outbox-publisher bridge`, \
              or brewctl topics"
+        );
+    }
+
+    #[test]
+    fn connector_is_added_only_to_migrate_and_only_once() {
+        let selection = Selection { connector: Some("--debezium a".to_owned()), ..Selection::default() };
+        let advice =
+            Advice::from("outbox-publisher migrate, brewctl migrate --debezium b, brewctl outbox parked");
+
+        assert_eq!(
+            advice.display(&selection).to_string(),
+            "outbox-publisher migrate --debezium a, brewctl migrate --debezium b, brewctl outbox parked"
         );
     }
 
