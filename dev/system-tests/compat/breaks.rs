@@ -3,9 +3,12 @@
 /// Each entry names the subject of one item in the changelog.
 /// The checks skip a command line or a JSON field that equals an entry.
 const BREAKS: &[&str] = &[
+    "inbox_0013",
     "brewctl migrate --adopt",
     "brewctl migrate",
     "Consumer::new",
+    "inbox_offsets",
+    "Consumer::drain",
     "processed_outbox_ids",
     "inbox_prune",
     "--out-of-order",
@@ -13,12 +16,15 @@ const BREAKS: &[&str] = &[
     "ConsumerHasGap",
     "brewctl outbox republish",
     "outbox-publisher",
+    "kafka.partitions",
     "record sent to the dead-letter topic",
     "Failure::retry(why)",
     "/api/v1/failures",
     "postgres-ca",
     "order.created",
     "PlaceOrder",
+    "BREW_INBOX_URL",
+    "--json",
     "brewctl inbox export",
 ];
 
