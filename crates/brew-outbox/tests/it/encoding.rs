@@ -10,9 +10,8 @@ use messaging::Record;
 use sea_orm::ConnectionTrait;
 
 #[tokio::test]
-async fn consumer_applies_and_blocks_keys_outside_the_encoding_before_migration_0009() {
-    let database =
-        testkit::database_encoded("win1252", inbox::migrations().into_iter().take(8).collect()).await;
+async fn consumer_applies_and_blocks_keys_outside_the_encoding() {
+    let database = testkit::database_encoded("win1252", inbox::migrations()).await;
     let pool = database.application_pool().await;
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
