@@ -9,10 +9,18 @@ CLUSTER=$PWD/../shared/k8s
 # There is no stand-in for the default, which is Debian 13.
 export BREW_RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
 
+BASE_IMAGES=(trixie postgres17 kafka distroless dockerfile)
+
 build_stand_ins() {
     step "stand-in images: $*"
     # The Go programs compile faster without inlining.
-    GOFLAGS=-gcflags=all=-l bash "$INFRA/base-images.sh" "$@" >/dev/null
+    GOFLAGS=-gcflags=all=-l nice -n 19 bash "$INFRA/base-images.sh" "$@" >/dev/null
+}
+
+# Usage: prepare_images [EXTRA_IMAGE...]
+# The script holds a lock, so a `provide_` function waits for this build, and repeats and reports whatever has failed.
+prepare_images() {
+    (build_stand_ins "${BASE_IMAGES[@]}" "$@" </dev/null &>/dev/null &)
 }
 
 provide_docker() {
@@ -20,7 +28,7 @@ provide_docker() {
 }
 
 provide_base_images() {
-    build_stand_ins trixie postgres17 kafka distroless dockerfile
+    build_stand_ins "${BASE_IMAGES[@]}"
 
     # Kafka does not start if its image was built from read-only files.
     local kafka=apache/kafka:4.1.0
