@@ -32,9 +32,8 @@ def test_conflicting_selectors_change_nothing(app: Application, logs: Path, tmp_
     assert not other.sql(PAUSED)
     app.environment["BREW_INBOX_URL"] = app.url
     pause = f"brewctl inbox pause --config {file}"
-    if setting == "database.url":
-        assert "BREW_INBOX_URL and --config" in app.run(pause, status=1)
-        pause += f" --url {app.url}"
+    assert "BREW_INBOX_URL and --config" in app.run(pause, status=1)
+    pause += f" --url {app.url}"
     app.run(pause)
     assert app.sql(PAUSED) and not other.sql(PAUSED)
 

@@ -68,7 +68,8 @@ impl Candidates {
         }
 
         if let Some(url) = inbox_url.filter(|_| is_consumer) {
-            if let Some(config) = config.filter(|config| subject == Subject::Inbox && config.is_receiver()) {
+            // `dlq` can take its Kafka settings from a publisher's file. Any other file must have this database.
+            if let Some(config) = config.filter(|config| subject == Subject::Inbox || config.is_receiver()) {
                 config.require_known(&url, "BREW_INBOX_URL and --config")?;
             }
             return Ok(Choice::Url(url));
@@ -194,7 +195,7 @@ mod tests {
     #[test]
     fn publishers_file_follows_the_inbox_url_and_precedes_the_outbox_url() {
         let all = || Candidates { config: publisher_file().config, ..variables() };
-        assert_eq!(all().choose(Inbox).unwrap(), Choice::Url(B.into()));
+        assert_refused(all(), Inbox, "BREW_INBOX_URL and --config");
         assert_eq!(all().choose(DeadLetters).unwrap(), Choice::Url(B.into()));
         assert_eq!(all().choose(Outbox).unwrap(), Choice::Config);
     }
@@ -220,8 +221,10 @@ mod tests {
             assert_refused(with_url(B), subject, "DATABASE_URL and --config");
         }
 
-        let elsewhere = Candidates { inbox_url: Some(B.into()), ..receiver_file() };
-        assert_refused(elsewhere, Inbox, "BREW_INBOX_URL and --config");
+        for subject in [Inbox, DeadLetters] {
+            let elsewhere = Candidates { inbox_url: Some(B.into()), ..receiver_file() };
+            assert_refused(elsewhere, subject, "BREW_INBOX_URL and --config");
+        }
     }
 
     #[test]

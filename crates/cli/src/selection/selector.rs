@@ -29,11 +29,12 @@ pub(crate) struct Selector {
 
 impl Selector {
     fn candidates(&self) -> anyhow::Result<Candidates> {
+        let variable = |name| std::env::var(name).ok().filter(|url| !url.is_empty());
         Ok(Candidates {
             url: self.url.clone(),
-            inbox_url: std::env::var(INBOX_URL).ok(),
+            inbox_url: variable(INBOX_URL),
             config: self.target.config.is_some().then(|| self.target.settings()).transpose()?,
-            outbox_url: std::env::var(OUTBOX_URL).ok(),
+            outbox_url: variable(OUTBOX_URL),
             database_url: url_from_environment(),
         })
     }
