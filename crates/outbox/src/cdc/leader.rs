@@ -247,7 +247,7 @@ impl Leader {
     }
 
     /// Returns the shards to the polling publishers, and drops the slot so that it retains no WAL. Returns false if
-    /// another session still holds the leader lock.
+    /// another session still holds the leader lock. After an error, the hand-over must be repeated.
     pub async fn hand_over_to_polling(&mut self) -> Result<bool, Error> {
         if !is_streaming(&self.client).await? {
             // Drop any unused slot. One may remain if a switch to CDC was reverted before replication started.

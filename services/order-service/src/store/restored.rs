@@ -67,7 +67,7 @@ pub(crate) async fn pending_repeats(tx: &DatabaseTransaction) -> Result<BTreeSet
     rows.iter().map(|row| row.try_get("", "id").map(OrderId)).collect()
 }
 
-/// Returns whether it is still unknown if the database has lost orders. The doubt begins with a restart or restore. It
+/// Returns whether it is still unknown if the database has lost orders. That state begins with a restart or restore. It
 /// ends when the restore check passes or recovers an order, or with [`update_numbering`].
 pub(crate) async fn is_undecided(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
     let sql = "
