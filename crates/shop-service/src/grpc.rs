@@ -2,7 +2,6 @@
 
 use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
-use anyhow::Context;
 use auth::Guard;
 use futures::{Stream, StreamExt};
 use runtime::grpc;
@@ -17,7 +16,7 @@ use tonic::{
     service::interceptor::InterceptedService,
 };
 
-use crate::Service;
+use crate::{ServeError, Service};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,8 +41,8 @@ enum Error {
 }
 
 /// Opens the gRPC port.
-pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))
+pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    TcpListener::bind(address).await.map_err(|error| ServeError::Bind(address, error))
 }
 
 /// Serves `api` until `service` stops, then finishes the requests that are in progress. The service is not ready until

@@ -14,6 +14,6 @@ mod store;
 mod sweep;
 
 pub use program::{Args, Program};
-pub use service::Service;
+pub use service::{ServeError, Service};
 pub use store::{outbox_row, parse_order_id, query_seconds, statement};
 pub use sweep::Sweep;

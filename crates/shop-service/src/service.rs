@@ -1,6 +1,6 @@
 //! A running service: its connection pool, its readiness and its supervised tasks.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use database::Migration;
 use outbox::{Wake, WakeOptions};
@@ -9,6 +9,29 @@ use sea_orm::DatabaseConnection;
 use tokio_util::sync::CancellationToken;
 
 use crate::schema::{self, Schema};
+
+/// Why a service could not start, or had to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The settings for tokens or TLS are unusable.
+    #[error(transparent)]
+    Auth(#[from] auth::Error),
+    /// The database settings are invalid.
+    #[error(transparent)]
+    Database(#[from] database::Error),
+    /// The inbox's settings are invalid.
+    #[error(transparent)]
+    Inbox(#[from] inbox::Error),
+    /// The gRPC port cannot be used.
+    #[error("failed to bind {0}")]
+    Bind(SocketAddr, #[source] std::io::Error),
+    /// A part that only this service has, such as a relay, cannot start.
+    #[error("failed to start {0}")]
+    Part(&'static str, #[source] Box<dyn std::error::Error + Send + Sync>),
+    /// A task failed, or did not end in time.
+    #[error(transparent)]
+    Runtime(#[from] runtime::Error),
+}
 
 /// The state that a service's tasks share.
 pub struct Service {

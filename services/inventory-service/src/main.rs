@@ -34,5 +34,7 @@ async fn main() -> anyhow::Result<()> {
         admin: settings.admin.address,
         drain_grace_ms: settings.drain_grace_ms,
     };
-    program.run(args.common, async |shutdown| serve(settings, args.options, shutdown).await.map(drop)).await
+    program
+        .run(args.common, async |shutdown| Ok(serve(settings, args.options, shutdown).await.map(drop)?))
+        .await
 }

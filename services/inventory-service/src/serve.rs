@@ -8,7 +8,7 @@ use messaging::consumer::ConsumeMode;
 use proto::inventory::v1::inventory_service_server::InventoryServiceServer;
 use runtime::grpc::MAX_REQUEST_BYTES;
 use shop_service::{
-    Service,
+    ServeError, Service,
     consumer::{Apply, Subscription},
     grpc,
     recovery::progress,
@@ -35,7 +35,7 @@ pub async fn serve(
     settings: Settings,
     options: Options,
     shutdown: CancellationToken,
-) -> anyhow::Result<Arc<Tally>> {
+) -> Result<Arc<Tally>, ServeError> {
     let Settings { database, admin, outbox, kafka, consumer, inbox, .. } = settings;
     let guard = Guard::for_listener(&settings.auth, &settings.tls, settings.grpc.address).await?;
     let listener = grpc::bind(settings.grpc.address).await?;

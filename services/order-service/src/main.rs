@@ -28,7 +28,7 @@ async fn main() -> anyhow::Result<()> {
     };
     let start = async |shutdown| {
         let listener = grpc::bind(settings.grpc.address).await?;
-        serve(settings, listener, shutdown).await
+        Ok(serve(settings, listener, shutdown).await?)
     };
     program.run(args.common, start).await
 }

@@ -11,7 +11,7 @@ use relay::{Setup, Source};
 use runtime::grpc::MAX_REQUEST_BYTES;
 use secrecy::ExposeSecret;
 use shop_service::{
-    Service,
+    ServeError, Service,
     consumer::{Apply, Subscription},
     recovery::restore::Monitor,
 };
@@ -38,7 +38,7 @@ pub async fn serve(
     settings: Settings,
     listener: TcpListener,
     shutdown: CancellationToken,
-) -> anyhow::Result<()> {
+) -> Result<(), ServeError> {
     let Settings { database, admin, outbox, grpc, .. } = &settings;
     let guard = Guard::for_listener(&settings.auth, &settings.tls, grpc.address).await?;
     let mut service = Service::start(Handler::NAME, migrations(), database, admin, outbox, shutdown).await?;
@@ -52,7 +52,7 @@ pub async fn serve(
     let restore_wait = Arc::new(RestoreWait::default());
     service.spawn_loop("restore wait", Arc::clone(&restore_wait).run(db.clone()));
     if settings.relay.in_process {
-        start_relay(&mut service, &settings)?;
+        start_relay(&mut service, &settings).map_err(|error| ServeError::Part("the relay", error.into()))?;
     }
     let mut restore_check = None;
     if settings.orders.background {

@@ -9,4 +9,4 @@ mod rules;
 mod serve;
 mod store;
 
-pub use serve::{migrations, serve};
+pub use serve::{Error, migrations, serve};

@@ -56,7 +56,7 @@ async fn main() -> anyhow::Result<()> {
             let address = settings.http.address;
             let listener =
                 TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))?;
-            serve(settings, listener, shutdown).await
+            Ok(serve(settings, listener, shutdown).await?)
         }
     };
 

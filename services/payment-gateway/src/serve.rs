@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
 use database::{Migration, migration};
 use runtime::{Health, Supervisor, serve_admin};
 use tokio::net::TcpListener;
@@ -12,6 +11,20 @@ use crate::{
     http::{Gateway, routes},
     settings::Settings,
 };
+
+/// Why the gateway failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The database settings are invalid.
+    #[error(transparent)]
+    Database(#[from] database::Error),
+    /// The port cannot be used.
+    #[error("failed to listen on the port")]
+    Listen(#[from] std::io::Error),
+    /// A task failed.
+    #[error(transparent)]
+    Runtime(#[from] runtime::Error),
+}
 
 /// Every migration of the gateway's database.
 #[must_use]
@@ -24,9 +37,9 @@ pub async fn serve(
     settings: Settings,
     listener: TcpListener,
     shutdown: CancellationToken,
-) -> anyhow::Result<()> {
+) -> Result<(), Error> {
     let db = database::connect_for_lookups(&settings.database).await?;
-    let address = listener.local_addr().context("failed to listen on the port")?;
+    let address = listener.local_addr()?;
     tracing::info!(%address, "listening on the HTTP port");
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());

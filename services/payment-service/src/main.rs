@@ -27,5 +27,5 @@ async fn main() -> anyhow::Result<()> {
         admin: settings.admin.address,
         drain_grace_ms: settings.drain_grace_ms,
     };
-    program.run(args.common, async |shutdown| serve(settings, shutdown).await).await
+    program.run(args.common, async |shutdown| Ok(serve(settings, shutdown).await?)).await
 }

@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context;
 use auth::Guard;
 use database::Gate;
 use messaging::consumer::ConsumeMode;
@@ -13,7 +12,7 @@ use outbox::Wake;
 use proto::payment::v1::payment_service_server::PaymentServiceServer;
 use runtime::grpc::MAX_REQUEST_BYTES;
 use shop_service::{
-    Service,
+    ServeError, Service,
     consumer::{Apply, Subscription},
     grpc,
     recovery::progress,
@@ -33,13 +32,13 @@ use crate::{
 };
 
 /// Runs the service until `shutdown`.
-pub async fn serve(settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
+pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<(), ServeError> {
     let Settings { database, admin, outbox, kafka, consumer, inbox, .. } = settings;
     let guard = Guard::for_listener(&settings.auth, &settings.tls, settings.grpc.address).await?;
     let timeout = Duration::from_millis(settings.gateway.timeout_ms);
     let key_retention = Duration::from_millis(settings.gateway.key_retention_ms);
     let gateway = Gateway::new(&settings.gateway.url, timeout, key_retention)
-        .context("failed to create the payment gateway client")?;
+        .map_err(|error| ServeError::Part("the payment gateway client", error.into()))?;
     let listener = grpc::bind(settings.grpc.address).await?;
     let mut service =
         Service::start(Handler::NAME, migrations(), &database, &admin, &outbox, shutdown).await?;

@@ -37,7 +37,7 @@ fn cancelled(number: i64) -> Event {
 /// Four services on one database. Each reads its own topic of one partition, so that they can meet on the same order.
 struct Replicas {
     topics: Vec<String>,
-    running: Vec<JoinHandle<anyhow::Result<Arc<Tally>>>>,
+    running: Vec<JoinHandle<Result<Arc<Tally>, shop_service::ServeError>>>,
     shutdown: CancellationToken,
     sent: u128,
 }

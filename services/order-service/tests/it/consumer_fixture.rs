@@ -19,7 +19,7 @@ pub(crate) struct ConsumingShop {
     pub(crate) topic: String,
     pub(crate) client: OrderServiceClient<Channel>,
     shutdown: CancellationToken,
-    running: JoinHandle<anyhow::Result<()>>,
+    running: JoinHandle<Result<(), shop_service::ServeError>>,
 }
 
 impl ConsumingShop {

@@ -15,7 +15,7 @@ pub(crate) struct Shop {
     pub(crate) client: OrderServiceClient<Channel>,
     pub(crate) channel: Channel,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) running: tokio::task::JoinHandle<anyhow::Result<()>>,
+    pub(crate) running: tokio::task::JoinHandle<Result<(), shop_service::ServeError>>,
 }
 
 impl Shop {
