@@ -38,7 +38,7 @@ impl Advisor {
         self.shared() + &self.source(database).unwrap_or_else(|| format!(" --url {}", url_word(database)))
     }
 
-    /// Like [`Self::for_inbox`], but also selects one of the inbox's consumers.
+    /// Returns the options that select an inbox, and one of its consumers.
     pub fn for_consumer(&self, name: &str, database: &Database) -> String {
         format!(" --of {}{}", shell_word(name), self.for_inbox(database))
     }

@@ -40,7 +40,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Creates a target. [`perform`] checks its values.
+    /// Creates a target. [`perform`](super::perform) checks its values.
     pub fn new(kind: Kind, source: &str, id: impl ToString) -> Self {
         Self { kind, source: source.to_owned(), id: id.to_string() }
     }

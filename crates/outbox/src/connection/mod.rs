@@ -1,6 +1,6 @@
 //! Opens every tokio-postgres connection, and applies the [`database::session`] settings to it.
 //!
-//! Each connection from [`connect_as`] or [`connect_for_command`] has a [`watchdog`], so its queries need no timeout
+//! Each connection from [`connect_as`] or [`connect_for_command`] has a watchdog, so its queries need no timeout
 //! against a lost server. Clippy keeps Brew's own code from using [`connect_to`], which has none.
 
 pub(crate) mod options;
