@@ -3,7 +3,11 @@
 
 use std::time::Duration;
 
-use messaging::{Record, producer::Producer};
+use messaging::{
+    Record,
+    admin::{self, TopicSpec},
+    producer::Producer,
+};
 use serde::Deserialize;
 use testkit::{TestDatabase, run_to_end, until};
 use tokio::time::Instant;
@@ -91,10 +95,19 @@ pub(crate) async fn restore(Release { commit, prefix }: Release, name: &str) -> 
     let records: Records = serde_json::from_str(&fixture(commit, &format!("outboxes/{name}.json"))).unwrap();
     assert!(records.drained.len() > records.at_dump.len());
     let topic = format!("{prefix}.{name}");
+    create_without_retention(&topic).await;
     brew.run(&format!("topics --topic {topic} --outbox {prefix}-{name}")).await;
     produce(&topic, &records.at_dump).await;
     produce(&format!("brew.progress.{prefix}-{name}"), &records.progress).await;
     RestoredOutbox { database, brew, topic, expected: records.drained }
+}
+
+/// A spilled record keeps its timestamp, so Kafka would delete the records of a fixture that is over a week old.
+async fn create_without_retention(topic: &str) {
+    let kafka = testkit::kafka();
+    if let Some(spec) = admin::spec_if_missing(&kafka, topic).await.unwrap() {
+        admin::create(&kafka, &[TopicSpec { retention_ms: -1, ..spec }], TIMEOUT).await.unwrap();
+    }
 }
 
 pub(crate) async fn read_topic(topic: &str) -> Vec<Stored> {
