@@ -23,6 +23,7 @@ mod native;
 mod offsets;
 mod options;
 mod partition;
+pub mod placement;
 mod plain_client;
 pub mod processing;
 pub mod producer;

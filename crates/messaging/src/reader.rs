@@ -177,7 +177,7 @@ pub async fn peek(
 
 /// Calls `visit` for the records in `ranges` until it returns `ControlFlow::Break`. `ranges` has one offset range per
 /// partition. `visit` runs on a thread where it may block.
-async fn fold_ranges<T: Send + 'static>(
+pub(crate) async fn fold_ranges<T: Send + 'static>(
     options: &KafkaOptions,
     topic: &str,
     ranges: Vec<Range<i64>>,
