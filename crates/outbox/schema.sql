@@ -113,7 +113,9 @@ create unlogged table if not exists outbox_replicas (
     id          uuid        primary key,
     name        text        not null,
     seen_at     timestamptz not null default clock_timestamp(),
-    recent_rows numeric     not null
+    recent_rows numeric     not null,
+    -- False for a publisher that ignores outbox_topics, as version 1.6.0 does.
+    knows_layouts boolean   not null default false
 );
 
 -- One row that stores the outbox's settings, such as whether it is paused and its publish mode.
@@ -136,7 +138,27 @@ create table if not exists outbox_control (
     -- A publisher's latest findings about overdue partitions, which `doctor` prints.
     overdue     jsonb       null,
     overdue_at  timestamptz null,
+    -- The id of the Kafka cluster. Null until the first send.
+    kafka_cluster  text   null,
+    -- Increases when a cut is stored, a topic is bound afresh, or the outbox moves to another cluster.
+    kafka_revision bigint not null default 0,
+    -- The run of `brewctl outbox repartition` that has paused the outbox (sql/kafka/begin_cut.sql).
+    repartition    jsonb  null,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
+);
+
+-- The layout of each topic, by which every publisher chooses a key's partition.
+create table if not exists outbox_topics (
+    topic       text    primary key,
+    -- Null if the brokers report no topic ids.
+    topic_id    uuid    null,
+    -- Null after a move to another cluster, until a publisher binds the topic again.
+    partitions  integer null constraint outbox_topics_partitions check (partitions > 0),
+    partitioner text    not null,
+    -- For each change of the count, oldest first, the end offsets of the partitions that were in use before it.
+    cuts        jsonb   not null default '[]',
+    -- What a publisher has found in the partitions beyond the count.
+    problem     text    null constraint outbox_topics_problem check (problem in ('restored', 'unchecked'))
 );
 
 -- The audit trail of operator commands.
@@ -151,7 +173,8 @@ create table if not exists outbox_decisions (
     detail       text        null,
     constraint outbox_decisions_action
         check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                          'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer'))
+                          'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer', 'repartition',
+                          'move'))
 );
 
 -- Dropped partitions and their row counts.

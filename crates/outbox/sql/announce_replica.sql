@@ -5,7 +5,7 @@ with expired as (
      where id in (select id from outbox_replicas
                    where id <> $1 and seen_at < now() - interval '10 minutes'
                      for update skip locked))
-insert into outbox_replicas as replica (id, name, recent_rows) values ($1, $2, $3)
+insert into outbox_replicas as replica (id, name, recent_rows, knows_layouts) values ($1, $2, $3, true)
     on conflict (id) do update
    set seen_at = excluded.seen_at,
        recent_rows = excluded.recent_rows + trunc(

@@ -122,7 +122,7 @@ begin
                            then '{SELECT, INSERT}'
                        -- The service reads these tables to check whether its rows are waiting for a publisher.
                        when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked', 'outbox_control',
-                                        'outbox_replicas') then '{SELECT}'
+                                        'outbox_replicas', 'outbox_topics') then '{SELECT}'
                        when relname ~ outbox_names and relname <> 'outbox_id_seq' then '{}'
                        -- After a database restore, the service may advance `outbox_id_seq` with setval, which needs
                        -- UPDATE.

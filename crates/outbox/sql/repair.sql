@@ -13,6 +13,7 @@ declare
     is_damaged boolean := version = 0 and (had_table or to_regproc('outbox_set_source') is not null);
     fixed record;
     had_timers boolean;
+    had_topics boolean;
     is_short boolean;
     is_behind boolean;
     lacks_column boolean := false;
@@ -66,7 +67,11 @@ begin
             add column if not exists kafka_problem_at timestamptz null,
             add column if not exists maintenance jsonb null,
             add column if not exists overdue jsonb null,
-            add column if not exists overdue_at timestamptz null;
+            add column if not exists overdue_at timestamptz null,
+            add column if not exists kafka_cluster text null,
+            add column if not exists kafka_revision bigint not null default 0,
+            add column if not exists repartition jsonb null;
+        alter table if exists outbox_replicas add column if not exists knows_layouts boolean not null default false;
         alter table if exists outbox_shard alter streamed drop not null;
         alter table if exists outbox_stream
             add column if not exists connector jsonb null,
@@ -76,11 +81,18 @@ begin
             drop constraint if exists outbox_decisions_action,
             add constraint outbox_decisions_action
                 check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                                  'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer')) not valid;
+                                  'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer', 'repartition',
+                                  'move')) not valid;
         had_timers := to_regclass('outbox_timers') is not null;
+        had_topics := to_regclass('outbox_topics') is not null;
         execute :schema;
         if not had_timers then
             execute :timer_grants;
+        end if;
+        if not had_topics then
+            execute :topic_grants;
+            -- Running publishers must bind their topics again.
+            update outbox_control set kafka_revision = kafka_revision + 1;
         end if;
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then

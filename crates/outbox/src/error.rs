@@ -61,6 +61,17 @@ pub enum Error {
          with --key, and `republish` also with --since and --until"
     )]
     AmbiguousId(i64),
+    /// A command has waited in vain for the publishers' running claims.
+    #[error(
+        "a publisher's batch has not ended within {0:?}; check that publisher, or stop it, and try again"
+    )]
+    ClaimsRunning(std::time::Duration),
+    /// The pause of a `repartition` has ended before its cut was stored.
+    #[error("another command has paused or resumed the outbox meanwhile; run this one again")]
+    PauseEnded,
+    /// The topic's stored layout is no longer the one that the caller has read.
+    #[error("the stored layout of the topic {0} has changed meanwhile; try again")]
+    LayoutChanged(String),
     /// The event is too large for the outbox.
     #[error("payload of {bytes} bytes is over the limit of {limit}")]
     TooLarge {

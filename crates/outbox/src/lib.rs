@@ -18,6 +18,7 @@ pub mod connector;
 pub mod drift;
 mod error;
 pub mod install;
+pub mod kafka;
 pub mod lane;
 pub mod maintenance;
 mod pgoutput;

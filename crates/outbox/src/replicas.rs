@@ -64,6 +64,16 @@ pub async fn observe_replicas(client: &Client) -> Result<Option<Vec<Replica>>, E
     Ok(Some(if may_be_idle { seen_within(client, IDLE_ALIVE_SECONDS).await? } else { live }))
 }
 
+/// Returns the names of the replicas that ignore the stored layouts, as version 1.6.0 does.
+///
+/// A replica stops updating its row while it is frozen or cannot publish, but deletes the row only when it stops. Every
+/// row therefore counts until it expires, which takes ten minutes for a replica that was killed.
+pub async fn outdated_replicas(client: &Client) -> Result<Vec<String>, Error> {
+    let sql = "select distinct name from outbox_replicas
+                where not knows_layouts and seen_at > clock_timestamp() - interval '10 minutes' order by name";
+    client.query_typed(sql, &[]).await?.iter().map(|row| Ok(row.try_get("name")?)).collect()
+}
+
 async fn seen_within(client: &Client, seconds: f64) -> Result<Vec<Replica>, Error> {
     let rows = client.query_typed(include_str!("../sql/replicas.sql"), &[(&seconds, Type::FLOAT8)]).await?;
     rows.iter()

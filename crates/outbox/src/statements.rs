@@ -9,6 +9,9 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
+use crate::kafka::stamp::with_stamp;
+
+static CLAIM_STATE: LazyLock<String> = LazyLock::new(|| with_stamp(include_str!("../sql/claim_state.sql")));
 static OBSERVE_IDS: LazyLock<String> =
     LazyLock::new(|| with_incarnation(include_str!("../sql/observe_ids.sql")));
 static SAVE_WATERMARK: LazyLock<String> =
@@ -130,7 +133,7 @@ impl Statements {
                 &[Type::INT2_ARRAY, Type::BOOL, Type::INT2, Type::INT8],
             )
             .await?,
-            claim_state: query(include_str!("../sql/claim_state.sql"), &[]).await?,
+            claim_state: query(CLAIM_STATE.as_str(), &[]).await?,
             fetch_pending: query(
                 include_str!("../sql/fetch_pending.sql"),
                 &[Type::INT8, Type::INT8, Type::INT8],

@@ -74,6 +74,7 @@ SHARED_TABLES = {
     "outbox_shard": (NONE, ALL),
     "outbox_stream": (NONE, ALL),
     "outbox_timers": (NONE, ALL),
+    "outbox_topics": (READ, ALL),
     "seaql_migrations": (READ, READ),
     "dead_letter_decisions": (APPEND, NONE),
     "dead_letter_waits": (DML, NONE),

@@ -16,6 +16,7 @@ use crate::{
     Error, SessionOptions,
     claim::RowKey,
     connection::{configure_session, connect_as_leader},
+    kafka::{self, Stamp, stamp::with_stamp},
 };
 
 /// The slot from which a new replication stream reads.
@@ -28,10 +29,12 @@ pub enum StreamStart {
 }
 
 /// The state that the leader has to query, because the replication stream does not carry it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamStatus {
     /// Whether an operator has paused publishing.
     pub paused: bool,
+    /// The outbox's stamp. `None` only while it is paused.
+    pub stamp: Option<Stamp>,
     /// Whether the retry of a rejected row is due.
     pub due: bool,
     /// The sum of the counters in `outbox_shard.epoch`. It increases when rows become pending again, for example after
@@ -101,13 +104,20 @@ impl Leader {
 
     /// Queries the outbox's current [`StreamStatus`].
     pub async fn status(&self) -> Result<StreamStatus, Error> {
-        let row = self.client.query_one(include_str!("../../sql/cdc/status.sql"), &[]).await?;
+        let sql = with_stamp(include_str!("../../sql/cdc/status.sql"));
+        let row = self.client.query_typed_one(&sql, &[]).await?;
         Ok(StreamStatus {
             paused: row.try_get("paused")?,
+            stamp: Stamp::from_row(&row)?,
             due: row.try_get("retry_due")?,
             epochs: row.try_get("epochs")?,
             end: u64::from(row.try_get::<_, PgLsn>("wal_end")?),
         })
+    }
+
+    /// Queries only the outbox's stamp.
+    pub async fn stamp(&self) -> Result<Option<Stamp>, Error> {
+        kafka::stamp(&self.client).await
     }
 
     /// Takes over the slot, opens the replication stream, and then assigns all shards to CDC. This order ensures that

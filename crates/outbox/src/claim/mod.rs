@@ -23,7 +23,7 @@ use futures::future::{OptionFuture, try_join3, try_join5};
 use time::OffsetDateTime;
 use tokio_postgres::{Client, Error as DbError};
 
-use crate::{Error, SHARDS, Session, session::ScanState};
+use crate::{Error, SHARDS, Session, kafka::Stamp, session::ScanState};
 use blocks::Blocks;
 pub use content::UNREADABLE;
 use content::{MAX_BYTES, Page, Reader};
@@ -53,6 +53,7 @@ pub struct Claim<'s> {
     truncated: bool,
     /// The outbox is paused, or no shard was requested.
     idle: bool,
+    stamp: Option<Stamp>,
 }
 
 /// The range that one fetch has covered: it returned every pending row of `shards` up to the id `through`.
@@ -147,6 +148,9 @@ impl Session {
             }
         };
         self.scan.watermarks.durable_through = durable.through;
+        let stamp = Stamp::from_row(&state)?;
+        // The lock's snapshot can be older than the pause of a `repartition`, which does not wait for this claim.
+        let locked = if stamp.is_some() { locked } else { Vec::new() };
         let shards: Vec<i16> = locked.iter().map(|row| row.try_get("shard")).collect::<Result<_, _>>()?;
         let mut requeued_shards: Vec<i16> = state.try_get("requeued_shards")?;
         requeued_shards.retain(|shard| shards.contains(shard));
@@ -161,6 +165,7 @@ impl Session {
             blocks: state.try_get::<_, bool>("any_blocked")?.then(Blocks::default),
             truncated: false,
             idle: candidates.is_empty() || state.try_get("paused")?,
+            stamp,
         })
     }
 }
@@ -255,6 +260,17 @@ impl Claim<'_> {
     /// The fetched rows. Each aggregate's rows are in id order.
     pub fn rows(&self) -> Result<Vec<PendingRow<'_>>, Error> {
         Ok(self.rows.iter().map(FetchedRow::decode).collect::<Result<_, _>>()?)
+    }
+
+    /// The outbox's stamp, as read under the shard locks. A claim without a stamp fetches no rows.
+    #[must_use]
+    pub fn stamp(&self) -> Option<&Stamp> {
+        self.stamp.as_ref()
+    }
+
+    /// Fails if Postgres has ended the claim. Otherwise the claim has held its shards from its start until this call.
+    pub async fn check_alive(&self) -> Result<(), Error> {
+        Ok(self.session.client.batch_execute("select").await?)
     }
 
     /// Runs `work` while periodically sending an empty query to Postgres. The queries keep the idle-in-transaction

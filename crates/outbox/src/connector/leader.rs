@@ -25,6 +25,7 @@ use crate::{
         slot,
     },
     connection::{configure_session, connect_as_leader},
+    kafka::{self, Stamp, stamp::with_stamp},
     wal::{Encoding, may_be_synchronous},
 };
 
@@ -63,6 +64,8 @@ pub struct Visibility {
     pub is_visible: bool,
     /// Whether an operator has paused publishing.
     pub is_paused: bool,
+    /// The outbox's stamp. `None` only while it is paused.
+    pub stamp: Option<Stamp>,
 }
 
 /// A position that Postgres has stored.
@@ -103,9 +106,10 @@ impl Leader {
         if state.definition != *definition {
             state.redefine(&client, definition).await?;
         }
-        let observe =
-            format!("select paused_at is not null as is_paused, s.* from outbox_control, ({SNAPSHOT}) s");
-        let observe = client.prepare(&observe).await?;
+        let observe = format!(
+            "select paused_at is not null as is_paused, :stamp as stamp, s.* from outbox_control, ({SNAPSHOT}) s"
+        );
+        let observe = client.prepare(&with_stamp(&observe)).await?;
         // The publication's name is sent in UTF-8.
         let transcoder = Transcoder::new(&client).await?.filter(|_| definition.publication.is_ascii());
         Ok(Self {
@@ -246,7 +250,12 @@ impl Leader {
         let found = self.client.query_one(&self.observe, &[]).await?;
         let snapshot = Snapshot::from_row(&found)?;
         let is_visible = rows.iter().all(|row| snapshot.sees(row.transaction.xid));
-        Ok(Visibility { is_visible, is_paused: found.try_get("is_paused")? })
+        Ok(Visibility { is_visible, is_paused: found.try_get("is_paused")?, stamp: Stamp::from_row(&found)? })
+    }
+
+    /// Queries only the outbox's stamp.
+    pub async fn stamp(&self) -> Result<Option<Stamp>, Error> {
+        kafka::stamp(&self.client).await
     }
 
     /// Leaves out the rows of tables that are not captured.

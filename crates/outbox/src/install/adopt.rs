@@ -13,7 +13,7 @@ use database::{Decider, session::transaction_sql};
 use tokio_postgres::Client;
 
 use super::{expected::OUTBOX, has_foreign_table, install_sql, retry_on_locks};
-use crate::{Error, admin::audit::audited_update, migrations};
+use crate::{Error, admin::audit::audited_update, kafka::Inherited, migrations};
 
 const BATCH_ROWS: i64 = 20_000;
 /// The tables are swapped once fewer than this number of changed rows remain to be copied.
@@ -64,12 +64,20 @@ pub async fn inspect(client: &Client) -> Result<Table, Error> {
     Ok(Table::Adoptable { rows: counts.try_get("rows")?, pending: counts.try_get("pending")? })
 }
 
+/// Returns up to 1,000 topics of the rows of a table that is [`Table::Adoptable`].
+pub async fn topics(client: &Client) -> Result<Vec<String>, Error> {
+    let sql = "select distinct topic::text from outbox where topic is not null limit 1000";
+    let rows = client.query_typed(sql, &[]).await?;
+    Ok(rows.iter().map(|row| row.try_get("topic")).collect::<Result<_, _>>()?)
+}
+
 /// Adopts the table if it is [`Table::Adoptable`], and returns the result of [`inspect`]. `source` is the name of the
 /// new outbox. The program that has published the old table's rows until now must be stopped first.
+/// `layouts` are stored in the transaction of the swap.
 ///
 /// # Errors
 /// Returns an error if a statement fails. The old table is then still in use, and the call can be repeated.
-pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
+pub async fn adopt(client: &Client, source: &str, layouts: &Inherited) -> Result<Table, Error> {
     let found = inspect(client).await?;
     let Table::Adoptable { rows, .. } = found else { return Ok(found) };
 
@@ -97,7 +105,8 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     if !matches!(found, Table::Adoptable { .. }) {
         return Ok(found);
     }
-    let swap = format!("{}{SWAP_PRELUDE}{}", transaction_sql(), include_str!("../../sql/adopt/swap.sql"));
+    let bind = layouts.bind_sql("brew_adopt");
+    let swap = [&transaction_sql(), &bind, SWAP_PRELUDE, include_str!("../../sql/adopt/swap.sql")].concat();
     retry_on_locks(client, || async {
         while number(&format!("select brew_adopt.copy_changes({BATCH_ROWS})")).await? >= SWAP_BELOW_ROWS {}
         client.batch_execute(&swap).await

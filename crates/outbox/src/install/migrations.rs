@@ -4,6 +4,7 @@ use database::{Migration, migration};
 use postgres_protocol::escape::escape_literal;
 
 pub(super) const TIMER_GRANTS: &str = include_str!("../../migrations/0027_timers.grants.sql");
+pub(super) const TOPIC_GRANTS: &str = include_str!("../../migrations/0032_kafka_layouts.grants.sql");
 
 /// Returns every migration of the outbox.
 ///
@@ -15,6 +16,8 @@ pub fn migrations(source: &str) -> Vec<Migration> {
     create_outbox.up += &format!("\nselect outbox_set_source({});", escape_literal(source));
     let mut timers = migration!("outbox", "0027_timers");
     timers.up += TIMER_GRANTS;
+    let mut kafka_layouts = migration!("outbox", "0032_kafka_layouts");
+    kafka_layouts.up += TOPIC_GRANTS;
     vec![
         create_outbox,
         migration!("outbox", "0002_block_aggregates"),
@@ -47,5 +50,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("outbox", "0029_maintenance_state"),
         migration!("outbox", "0030_stream_gaps"),
         migration!("outbox", "0031_time_ordered_ids"),
+        kafka_layouts,
     ]
 }

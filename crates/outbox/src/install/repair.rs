@@ -9,7 +9,7 @@ use tokio_postgres::{Client, error::SqlState};
 
 use super::{
     expected::{INBOX, OUTBOX, SEQUENCE_IS_BEHIND},
-    migrations::TIMER_GRANTS,
+    migrations::{TIMER_GRANTS, TOPIC_GRANTS},
 };
 use crate::{Error, SHARDS, lane::LANES, migrations, quote::quoted};
 
@@ -88,6 +88,7 @@ fn outbox_repair_sql(migrations: Vec<&Migration>) -> String {
         .replace(":fixed_rows", &fixed_rows.join(", "))
         .replace(":sequence_is_behind", &quoted(SEQUENCE_IS_BEHIND))
         .replace(":timer_grants", &quoted(TIMER_GRANTS))
+        .replace(":topic_grants", &quoted(TOPIC_GRANTS))
         .replace(":expected", &OUTBOX.literal())
         .replace(":schema", &quoted(include_str!("../../schema.sql")))
         .replace(":set_source", &quoted(set_source))

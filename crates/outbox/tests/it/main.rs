@@ -9,6 +9,7 @@ mod claims;
 mod connection_strings;
 mod expected;
 mod large_rows;
+mod layouts;
 mod maintenance;
 mod marks;
 mod overdue;
