@@ -16,6 +16,7 @@ mod connector;
 mod error;
 mod names;
 mod neighbours;
+mod old_relay;
 mod progress;
 mod setup_cdc;
 

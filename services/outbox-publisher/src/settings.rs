@@ -15,6 +15,8 @@ use serde::Deserialize;
 
 use crate::{connector, error::Error};
 
+const DEFAULTS: &str = include_str!("../config/default.toml");
+
 /// The name of the source that `DATABASE_URL` sets.
 pub(crate) const DEFAULT_SOURCE: &str = "default";
 
@@ -69,6 +71,9 @@ pub struct Settings {
     /// The connectors of the sources that are in connector mode, by source name.
     #[serde(skip)]
     pub(crate) connectors: BTreeMap<String, connector::Source>,
+    /// Whether the user has chosen the brokers, which may still equal the default.
+    #[serde(skip)]
+    pub(crate) names_brokers: bool,
     /// The value of `KAFKA_BROKERS`, whether or not it is used.
     #[serde(skip)]
     default_brokers: Option<String>,
@@ -91,6 +96,10 @@ impl Settings {
             settings.add_connector(connector)?;
         }
         settings.check_connector_sources()?;
+
+        let variable =
+            settings.default_brokers.as_deref().and_then(|text| messaging::parse_brokers(text).ok());
+        settings.names_brokers = variable.as_ref() == Some(&settings.kafka.brokers) || sets_brokers(inputs)?;
         Ok(settings)
     }
 
@@ -303,6 +312,13 @@ fn read_with_default_source(
     Ok(Settings { default_brokers, ..single })
 }
 
+/// Whether the file or a `BREW__` variable sets `kafka.brokers`.
+fn sets_brokers(inputs: &Inputs) -> Result<bool, settings::Error> {
+    let defaults = DEFAULTS.replace(&read(None, Vec::new())?.kafka.brokers, "");
+    let given: serde_json::Value = settings::load(&defaults, inputs.file.as_deref(), own_variables(inputs)?)?;
+    Ok(given["kafka"]["brokers"] != "")
+}
+
 fn own_variables(inputs: &Inputs) -> Result<Vec<(String, String)>, settings::Error> {
     // An application shares its token with inbox-receiver, and often runs `migrate` in the same environment.
     let mut ignored = vec!["BREW__HANDLER__"];
@@ -315,7 +331,7 @@ fn own_variables(inputs: &Inputs) -> Result<Vec<(String, String)>, settings::Err
 }
 
 fn read(file: Option<&Path>, variables: Vec<(String, String)>) -> Result<Settings, settings::Error> {
-    let mut settings: Settings = settings::load(include_str!("../config/default.toml"), file, variables)?;
+    let mut settings: Settings = settings::load(DEFAULTS, file, variables)?;
     for (name, source) in settings.sources.iter().filter(|(_, source)| !source.debezium.is_empty()) {
         let connector = connector::Source::read(source.debezium.as_ref());
         let connector = connector.map_err(|why| invalid(&format!("sources.{name}.debezium"), why))?;

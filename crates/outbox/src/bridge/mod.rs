@@ -38,6 +38,7 @@ pub use status::{Status, bridges};
 
 use crate::{
     install::{has_foreign_table, install_sql, retry_on_locks},
+    kafka::Inherited,
     quote::quoted,
 };
 use definition::{Definition, Payload};
@@ -89,7 +90,8 @@ pub struct Bridge {
     schema: String,
     /// The trigger function's name, which needs no quotes. The bridge's other functions have this name plus a suffix.
     name: String,
-    /// The SQL that installs or upgrades the outbox. During a handover from Debezium, it also pauses the outbox.
+    /// The SQL that installs or upgrades the outbox. During a handover from Debezium, it also pauses the outbox. It can
+    /// also store the layouts of the old relay.
     prepare_outbox: String,
     /// Whether pending rows are copied even if the trigger is enabled, and so may have appended them.
     copies_all: bool,
@@ -189,6 +191,19 @@ impl Bridge {
     pub async fn try_out(&self, client: &mut Client, mapping: &Mapping) -> Result<Vec<Sample>, Error> {
         let define = self.checked_define_sql(client, mapping, Purpose::Trial).await?;
         self.run_trial(client, mapping, &define).await
+    }
+
+    /// Returns the topics that `mapping` gives to the table's rows, in a transaction that is rolled back.
+    pub async fn topics(&self, client: &mut Client, mapping: &Mapping) -> Result<Vec<String>, Error> {
+        let define = self.checked_define_sql(client, mapping, Purpose::Trial).await?;
+        let select =
+            format!("select topic from {}_topics() as topic where topic is not null", self.function());
+
+        let tx = begin(client).await?;
+        tx.batch_execute(&define).await?;
+        let rows = tx.query_typed(&select, &[]).await?;
+        tx.rollback().await?;
+        Ok(rows.iter().map(|row| row.try_get("topic")).collect::<Result<_, _>>()?)
     }
 
     async fn run_trial(
@@ -398,6 +413,11 @@ impl Bridge {
             slot_literal = quoted(slot),
             table_literal = quoted(&self.table),
         );
+    }
+
+    /// Adds a step to the installation, which stores `layouts` before any row is copied.
+    pub fn inherit(&mut self, layouts: &Inherited) {
+        self.prepare_outbox += &layouts.bind_sql(&self.schema);
     }
 
     fn activate_sql(&self, mapping: &Mapping) -> String {

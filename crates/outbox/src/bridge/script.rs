@@ -15,7 +15,8 @@ const PINNED: [&str; 7] = [
 ];
 
 /// What a bridge's functions append to the name of its trigger function. Only version 1.1.0 has `_map`.
-pub(super) const SUFFIXES: [&str; 7] = ["", "_event", "_map_saved", "_copy", "_pending", "_trial", "_map"];
+pub(super) const SUFFIXES: [&str; 8] =
+    ["", "_event", "_map_saved", "_copy", "_pending", "_trial", "_topics", "_map"];
 
 /// The `WHEN` condition of the trigger for replica sessions. It skips the rows of a restore and of logical replication,
 /// which their source database has published. Both set an empty `search_path`. A dump also turns
@@ -40,7 +41,7 @@ const MAP_VARIABLES: &str = "brew_id text; brew_payload_type regtype; brew_text 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Install,
-    /// The script runs in a transaction that is rolled back, and also creates the function `_trial`.
+    /// The script runs in a transaction that is rolled back, and also creates the functions `_trial` and `_topics`.
     Trial,
 }
 
@@ -238,6 +239,16 @@ pub(super) fn functions(
         let signature = "(brew_limit bigint) returns table (brew_record_topic text, brew_record_key text, \
             brew_record_headers text, brew_record_value bytea)";
         all.push(Function::definer("_trial", signature, &[], trial));
+
+        let topics = format!(
+            include_str!("../../sql/bridge/topics.sql"),
+            check_caller = check_caller,
+            table = table,
+            alias = alias,
+            topic = mapping.topic,
+            pending = pending,
+        );
+        all.push(Function::definer("_topics", "() returns setof text", &[], topics));
     }
     all
 }

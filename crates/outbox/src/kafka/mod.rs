@@ -11,6 +11,7 @@ mod cluster;
 mod cut;
 mod inherited;
 pub(crate) mod stamp;
+mod surplus;
 mod topics;
 
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub use cut::{
 };
 pub use inherited::Inherited;
 pub use stamp::{Stamp, stamp};
+pub use surplus::Surplus;
 pub use topics::{Binding, Problem, StoredTopic, bind_topic, rebind_topic, set_problem, topic, topics};
 
 /// Begins a publisher's write, which must survive a crash because records are sent by it. The commit waits for no

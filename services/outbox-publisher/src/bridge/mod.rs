@@ -22,6 +22,7 @@ use crate::{
     connector::{Refusal, options::Connector, router_options::RouterOptions},
     migrate::hidden_table_warnings,
     names::new_outbox_name,
+    old_relay,
     output::{print_line, print_progress},
     settings::{Settings, SourceSettings},
 };
@@ -177,6 +178,8 @@ pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> 
     }
 
     if options.sql {
+        // The script may run in several environments, each with its own cluster.
+        print_progress(old_relay::unknown_partitioner("a script stores none, but --dry-run shows it"));
         print_line(bridge.sql(&mut client, &mapping).await?);
         if let Some(connector) = &connector {
             let unbridged = tables::unbridged(&client, connector, bridge.table()).await?;
@@ -190,8 +193,12 @@ pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> 
     let samples = bridge.try_out(&mut client, &mapping).await?;
     let causes: Option<Vec<_>> = samples.iter().map(|sample| sample.headers.get(ERROR_HEADER)).collect();
     let parks_all = causes.and_then(|causes| Some(BridgeError::ParksEveryRow(causes.first()?.to_string())));
+    let topics = bridge.topics(&mut client, &mapping).await?;
+    let layouts = old_relay::find_layouts(&client, &settings, topics).await?;
+    layouts.warnings.iter().for_each(print_progress);
     if options.dry_run {
         print_samples(bridge.table(), &samples);
+        layouts.lines("would store").iter().for_each(print_line);
         if let (Some(pending), []) = (&mapping.pending, samples.as_slice()) {
             print_line(format_args!(
                 "no row is pending now; check that the writers' new rows have {pending}"
@@ -202,7 +209,9 @@ pub async fn run(settings: Settings, options: &Args) -> Result<(), BridgeError> 
     }
     parks_all.iter().for_each(|problem| print_line(format_args!("warning: {problem}")));
 
+    bridge.inherit(&layouts.inherited);
     print_installed(bridge.table(), &mapping, bridge.install(&mut client, &mapping).await?);
+    layouts.lines("stored").iter().for_each(print_line);
     if let Some(schema) = &options.schema {
         print_line(format_args!(
             "the database URL of the publisher and of brewctl needs the parameter schema={schema}"

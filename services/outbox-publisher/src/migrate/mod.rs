@@ -17,7 +17,9 @@ use tokio_postgres::Client;
 
 use crate::{
     names::{self, has_outbox, new_outbox_name},
-    neighbours, progress,
+    neighbours,
+    old_relay::{self, Layouts},
+    progress,
     settings::{DEFAULT_SOURCE, Settings, SourceSettings},
 };
 pub use args::Args;
@@ -160,10 +162,14 @@ impl Migrator<'_> {
         outbox_name: &str,
     ) -> Result<Option<String>, outbox::Error> {
         let Self { settings, args, name, .. } = *self;
-        let found = match args.writers_lock_first && !args.dry_run {
-            true => adopt::adopt(client, outbox_name).await?,
-            false => adopt::inspect(client).await?,
-        };
+        let mut found = adopt::inspect(client).await?;
+        let mut layouts = Layouts::default();
+        if args.writers_lock_first && matches!(found, adopt::Table::Adoptable { .. }) {
+            layouts = old_relay::find_layouts(client, settings, adopt::topics(client).await?).await?;
+            if !args.dry_run {
+                found = adopt::adopt(client, outbox_name, &layouts.inherited).await?;
+            }
+        }
         let selection = adoption::bridge_selection(client, settings, name, args).await?;
 
         match found {
@@ -179,6 +185,8 @@ impl Migrator<'_> {
                     "{verb} {rows} rows, {pending} of them pending; the old table is kept as outbox_before_adoption"
                 ));
                 self.record(ID_WARNING);
+                let lines = layouts.lines(if args.dry_run { "would store" } else { "stored" });
+                lines.iter().chain(&layouts.warnings).for_each(|line| self.record(line));
             }
             _ => self.record("the outbox is already Brew's"),
         }
