@@ -1,6 +1,7 @@
 //! `brewctl dlq`: the commands for records that consumers could not parse or apply.
 
 mod decide;
+mod forget;
 mod inspect;
 mod release;
 mod selector;
@@ -34,6 +35,11 @@ pub(crate) enum Command {
     Discard(decide::Decision),
     /// Unblock an aggregate that is blocked by a dead letter which Kafka has since deleted, or whose event is applied.
     Release(release::Args),
+    /// Forget the decisions about dead letter topics that were replaced, as in a move to another cluster.
+    ///
+    /// An old decision would hide a new dead letter at the same position. Run this while the new topics are still
+    /// empty. The audit trail keeps the decisions.
+    Forget(forget::Args),
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -42,6 +48,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Show(args) => inspect::show(args).await,
         Command::Redrive(args) => decide::redrive(args).await,
         Command::Release(args) => release::run(args).await,
+        Command::Forget(args) => forget::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,
     }
 }

@@ -14,7 +14,7 @@ use inbox::{Parameters, Session};
 use messaging::{KafkaOptions, Offsets};
 use tokio_postgres::{Client, types::Type};
 
-use super::{Subscription, topics};
+use super::{Subscription, replacement::with_decisions, topics};
 use crate::{Database, Result, consumers::access::can_read_receiver_tables, error::Context, ranges};
 
 const PARKED: &str = "
@@ -25,7 +25,7 @@ const PARKED: &str = "
 const COUNT_LOST: &str = "
     select log.partition, log_start, log_start - count(record_offset) as letters
       from unnest($2, $3) as log (partition, log_start)
-      left join (select partition, record_offset from dead_letter_decisions where topic = $1
+      left join (select partition, record_offset from decisions
                   union select * from unnest($4, $5)) known
              on known.partition = log.partition and record_offset < log_start
      group by log.partition, log_start
@@ -39,7 +39,7 @@ const MARK: &str = "
       from (select partition, generate_series(range_start, range_end - 1) as record_offset
               from unnest($2, $3, $4) as marked (partition, range_start, range_end)
             except select * from unnest($5, $6)
-            except select partition, record_offset from dead_letter_decisions where topic = $1) unmarked";
+            except select partition, record_offset from decisions) unmarked";
 
 /// The partitions and offsets of some records of one dead letter topic.
 pub(super) type Positions = BTreeSet<(i32, i64)>;
@@ -99,7 +99,8 @@ impl ExpiredLetters {
             (&parked_partitions, Type::INT4_ARRAY),
             (&parked_offsets, Type::INT8_ARRAY),
         ];
-        let rows = client.query_typed(COUNT_LOST, values).await.context("failed to read decisions")?;
+        let rows = client.query_typed(&with_decisions(COUNT_LOST), values).await;
+        let rows = rows.context("failed to read decisions")?;
 
         let mut found = Vec::new();
         for row in rows {
@@ -156,6 +157,7 @@ pub(super) async fn mark(
         (&decider.who, Type::TEXT),
         (&decider.why, Type::TEXT),
     ];
-    client.query_typed(MARK, values).await.context("failed to insert into dead_letter_decisions")?;
+    let marked = client.query_typed(&with_decisions(MARK), values).await;
+    marked.context("failed to insert into dead_letter_decisions")?;
     Ok(())
 }
