@@ -188,8 +188,6 @@ services:
     environment:
       <<: *service-env
       BREW__KAFKA__BROKERS: kafka:9092
-      # Nothing is published while a topic has another partition count, because its keys would lose their order.
-      BREW__KAFKA__TOPIC_PARTITIONS: brew.orders.v1=6,brew.inventory.v1=6,brew.payments.v1=6
       BREW__SOURCES__ORDERS__URL: postgres://outbox_publisher:${BREW_OUTBOX_PUBLISHER_PASSWORD}@postgres:5432/order_service
       BREW__SOURCES__INVENTORY__URL: postgres://outbox_publisher:${BREW_OUTBOX_PUBLISHER_PASSWORD}@postgres:5432/inventory_service
       BREW__SOURCES__PAYMENTS__URL: postgres://outbox_publisher:${BREW_OUTBOX_PUBLISHER_PASSWORD}@postgres:5432/payment_service
@@ -308,6 +306,8 @@ services:
     <<: *server
     image: apache/kafka:4.1.0
     environment:
+      # The outboxes store this id, so it must not change. It equals the image's default, which older volumes have.
+      CLUSTER_ID: 5L6g3nShT-eMCtK--X86sw
       # Setting any of these variables discards the image's default configuration, so all are listed.
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller

@@ -119,7 +119,6 @@ class Shop:
         settings = {"KAFKA__BROKERS": self.brokers}
         if name == PUBLISHER:
             return settings | {
-                "KAFKA__TOPIC_PARTITIONS": "brew.orders.v1=6,brew.inventory.v1=6,brew.payments.v1=6",
                 "SOURCES__ORDERS__URL": self.database_url(ORDERS),
                 "SOURCES__INVENTORY__URL": self.database_url(INVENTORY),
                 "SOURCES__PAYMENTS__URL": self.database_url(PAYMENTS),

@@ -169,7 +169,6 @@ class Shop:
     def _publisher_settings(self) -> dict[str, str]:
         return {
             **self._kafka_login("outbox-publisher"),
-            "BREW__KAFKA__TOPIC_PARTITIONS": "brew.orders.v1=6,brew.inventory.v1=6,brew.payments.v1=6",
             "BREW__SOURCES__ORDERS__URL": self.postgres.rotating_url("outbox_publisher", "order_service"),
             "BREW__SOURCES__INVENTORY__URL": self.postgres.rotating_url("outbox_publisher", "inventory_service"),
             "BREW__SOURCES__PAYMENTS__URL": self.postgres.rotating_url("outbox_publisher", "payment_service"),

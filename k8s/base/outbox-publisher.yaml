@@ -135,9 +135,6 @@ spec:
                 secretKeyRef:
                   name: outbox-publisher-databases
                   key: payments-uri
-            # Nothing is published while a topic has another partition count, because its keys would lose their order.
-            - name: BREW__KAFKA__TOPIC_PARTITIONS
-              value: brew.orders.v1=6,brew.inventory.v1=6,brew.payments.v1=6
             - name: BREW__ADMIN__ADDRESS
               value: 0.0.0.0:9100
             - name: POD_NAME

@@ -76,17 +76,13 @@ pub(crate) async fn doctor(DoctorArgs { publisher, options }: DoctorArgs) -> any
         refuse_shop_server(&publisher.databases).await?;
     }
 
-    let mut settings = Settings::load(&inputs);
-    if let Ok(Settings { kafka, .. }) = &mut settings
-        && source.as_deref().is_some_and(|name| SERVICES.contains(&name))
-    {
-        for topic in events::topic::ALL {
-            kafka.topic_partitions.entry(topic.to_owned()).or_insert(kafka.partitions);
-        }
+    let mut topics = options.topic;
+    if source.as_deref().is_some_and(|name| SERVICES.contains(&name)) {
+        topics.extend(events::topic::ALL.map(str::to_owned));
     }
 
     runtime::fault::arm_from_env()?;
-    let report = doctor::check(settings, &options.topic, note).await;
+    let report = doctor::check(Settings::load(&inputs), &topics, note).await;
 
     if options.json {
         line(report.to_json());

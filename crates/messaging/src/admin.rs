@@ -21,17 +21,21 @@ use crate::{
     topic_creator::Creator,
 };
 pub use crate::{
+    cluster::{EMBEDDED_CLUSTER_ID, cluster_id, compare_clusters, describe_topics},
     internal_topics::InternalTopic,
     missing_topics::{TopicGroup, create_missing_topics, forbids_topic_creation},
+    native::TopicDescription,
+    partition_count::{add_partitions, validate_partitions},
+    replication::{Replication, ReplicationRisk},
     retention::{
         RetentionFuture, TopicSettings, is_compacted, retention_fetcher, retentions, topic_settings,
     },
+    rights::{Rights, rights},
     topic_creator::{TopicSpec, validate_creation},
 };
 
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 const SPEC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of [`create`] for one topic.
@@ -39,16 +43,15 @@ const SPEC_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Created {
     /// The topic was created.
     New,
-    /// The topic already existed with the expected partition count.
-    Existed,
+    /// The topic already existed with this partition count, which can differ from the spec's.
+    Existed(usize),
 }
 
 /// Creates the missing topics, and returns one result per spec. The embedded broker cannot create topics on request, so
 /// it must have been started with all of them.
 ///
 /// # Errors
-/// Returns an error if the broker is unreachable or refuses the request, or if a topic exists with a different
-/// partition count.
+/// Returns an error if the broker is unreachable or refuses the request.
 pub async fn create(
     options: &KafkaOptions,
     specs: &[TopicSpec],
@@ -61,56 +64,37 @@ pub async fn create(
     }
     let mut found = Vec::with_capacity(specs.len());
     for spec in specs {
+        if let Some(partitions) = before.get(&spec.name) {
+            found.push(Created::Existed(*partitions));
+            continue;
+        }
+        // The metadata lists a new topic before its partitions have leaders. Fetching the offsets waits for the
+        // leaders, so that the first records sent to the topic are not refused.
         let partitions = wait_until_listed(options, &spec.name, timeout).await?;
-        if partitions != spec.partitions {
-            let (topic, declared) = (spec.name.clone(), spec.partitions);
-            return Err(Error::PartitionCount { topic, found: partitions, declared });
-        }
-        let existed = before.contains_key(&spec.name);
-        if !existed {
-            // The metadata lists a new topic before its partitions have leaders. Fetching the offsets waits for the
-            // leaders, so that the first records sent to the topic are not refused.
-            offset_ranges(options, &spec.name, partitions, timeout).await?;
-        }
-        found.push(if existed { Created::Existed } else { Created::New });
+        offset_ranges(options, &spec.name, partitions, timeout).await?;
+        found.push(Created::New);
     }
     Ok(found)
 }
 
 /// Returns the default settings for a new topic, or `None` if it exists. The defaults are `options.partitions`
-/// partitions, a week's retention, and one replica for each broker, up to 3.
+/// partitions, a week's retention, and the replicas of [`Replication::choose`].
 pub async fn spec_if_missing(options: &KafkaOptions, name: &str) -> Result<Option<TopicSpec>, Error> {
     if topics(options, SPEC_TIMEOUT).await?.contains_key(name) {
         return Ok(None);
     }
 
-    let replication = broker_count(options, SPEC_TIMEOUT).await?.clamp(1, 3) as i32;
-    Ok(Some(TopicSpec {
-        name: name.to_owned(),
-        partitions: options.partitions,
-        replication,
-        min_in_sync: (replication - 1).max(1),
-        retention_ms: DEFAULT_RETENTION_MS,
-        extra_bytes: 0,
-        compacted: false,
-    }))
+    let replication = Replication::choose(options, name, None).await?;
+    Ok(Some(TopicSpec::new(name.to_owned(), options.partitions, replication)))
 }
 
-/// Checks that each topic in `names` exists with the partition count in `options`. A different count would move
-/// aggregates between partitions.
+/// Checks that each topic in `names` exists.
 pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) -> Result<(), Error> {
     let found = topics(options, timeout).await?;
-    for name in names {
-        match found.get(name) {
-            None => return Err(unlisted_topic_error(options, name, timeout).await),
-            Some(count) if *count != options.partitions => {
-                let (topic, declared) = (name.clone(), options.partitions);
-                return Err(Error::PartitionCount { topic, found: *count, declared });
-            }
-            Some(_) => {}
-        }
+    match names.iter().find(|name| !found.contains_key(*name)) {
+        Some(missing) => Err(unlisted_topic_error(options, missing, timeout).await),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Waits until the broker's metadata lists a new topic, and returns its partition count.
@@ -202,23 +186,34 @@ async fn unlisted_topic_error(options: &KafkaOptions, topic: &str, timeout: Dura
     }
 }
 
-async fn metadata(
+pub(crate) async fn metadata(
     options: &KafkaOptions,
     topic: Option<String>,
     timeout: Duration,
 ) -> Result<Metadata, Error> {
+    with_metadata(options, topic, timeout, |_, metadata| Ok(metadata)).await
+}
+
+/// Fetches the metadata with a new client, and then calls `then`, which may block.
+pub(crate) async fn with_metadata<T: Send + 'static>(
+    options: &KafkaOptions,
+    topic: Option<String>,
+    timeout: Duration,
+    then: impl FnOnce(&Plain, Metadata) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     Login::loaded(options).await?;
     let options = options.clone();
     tokio::task::spawn_blocking(move || {
         let client = metadata_client(&options)?;
-        client.fetch_metadata(topic.as_deref(), timeout).map_err(|_| {
+        let metadata = client.fetch_metadata(topic.as_deref(), timeout).map_err(|_| {
             // A failed SASL login or TLS handshake makes the request time out, just as an unreachable broker does. Look
             // for the real cause in the client's event queue. Each poll returns at most one event.
             let mut errors = (0..1000).filter_map(|_| client.poll(Duration::ZERO)?.err());
             errors
                 .find_map(|error| Error::refused_connection(&error))
                 .unwrap_or(Error::BrokerAway(options.brokers))
-        })
+        })?;
+        then(&client, metadata)
     })
     .await?
 }

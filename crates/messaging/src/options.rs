@@ -23,19 +23,15 @@ pub struct KafkaOptions {
     pub brokers: String,
     /// The maximum size of a record in bytes, including its key and headers. Topics are created with this limit.
     pub max_message_bytes: usize,
-    /// The partition count of every event topic. It must not change, because that would move aggregates between
-    /// partitions.
+    /// The partition count of a new topic.
     pub partitions: usize,
-    /// The partition count that each listed topic must have. A relay publishes nothing while a count differs.
-    #[serde(default, deserialize_with = "checked_topic_partitions")]
-    pub topic_partitions: BTreeMap<String, usize>,
     /// Additional librdkafka properties, such as `security_protocol`, `sasl_username` or `compression_type`. Their
     /// names are written with `_` in place of `.`. A property cannot be set here if Brew's guarantees depend on it.
     ///
     /// Brew adds `sasl_password_file` and `sasl_password_command` for a password that changes, and `sasl_token_file`
     /// and `sasl_token_command` for an OAUTHBEARER token. `max_extra_clients` limits the clients that the producers
     /// of this process add under load. `inherit_min_insync_replicas` accepts the broker's value for a new topic, if the
-    /// broker refuses Brew's.
+    /// broker refuses Brew's, and skips `doctor`'s check of replication.
     #[serde(deserialize_with = "checked_properties")]
     pub client: BTreeMap<String, SecretString>,
 }
@@ -43,9 +39,9 @@ pub struct KafkaOptions {
 impl PartialEq for KafkaOptions {
     fn eq(&self, other: &Self) -> bool {
         fn fields(options: &KafkaOptions) -> impl PartialEq {
-            let KafkaOptions { brokers, max_message_bytes, partitions, topic_partitions, client } = options;
+            let KafkaOptions { brokers, max_message_bytes, partitions, client } = options;
             let client: Vec<_> = client.iter().map(|(key, value)| (key, value.expose_secret())).collect();
-            (brokers, max_message_bytes, partitions, topic_partitions, client)
+            (brokers, max_message_bytes, partitions, client)
         }
         fields(self) == fields(other)
     }
@@ -163,21 +159,6 @@ fn checked_brokers<'de, D: Deserializer<'de>>(setting: D) -> Result<String, D::E
     parse_brokers(&String::deserialize(setting)?).map_err(D::Error::custom)
 }
 
-/// Parses a list such as `ratings=3, loans=12`.
-fn checked_topic_partitions<'de, D: Deserializer<'de>>(
-    setting: D,
-) -> Result<BTreeMap<String, usize>, D::Error> {
-    let parse = |entry: &str| {
-        let (topic, count) = entry.split_once('=')?;
-        let count = count.trim().parse().ok().filter(|count| *count > 0)?;
-        events::topic::is_name(topic.trim()).then(|| (topic.trim().to_owned(), count))
-    };
-    let text = String::deserialize(setting)?;
-    let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    let invalid = |entry| D::Error::custom(format!("{entry:?} must be TOPIC=PARTITIONS"));
-    entries.map(|entry| parse(entry).ok_or_else(|| invalid(entry))).collect()
-}
-
 impl KafkaOptions {
     /// Settings for brokers without authentication, with Brew's default size limit and partition count.
     #[must_use]
@@ -186,7 +167,6 @@ impl KafkaOptions {
             brokers: brokers.into(),
             max_message_bytes: 1_000_000,
             partitions: 6,
-            topic_partitions: BTreeMap::new(),
             client: BTreeMap::new(),
         }
     }
@@ -200,7 +180,13 @@ impl KafkaOptions {
     /// The partitioner that `kafka.client.partitioner` names, or the default.
     #[must_use]
     pub fn partitioner(&self) -> Partitioner {
-        self.value_of(PARTITIONER).and_then(Partitioner::from_property).unwrap_or_default()
+        self.explicit_partitioner().unwrap_or_default()
+    }
+
+    /// The partitioner that `kafka.client.partitioner` names, if it is set.
+    #[must_use]
+    pub fn explicit_partitioner(&self) -> Option<Partitioner> {
+        self.value_of(PARTITIONER).and_then(Partitioner::from_property)
     }
 
     /// Whether `kafka.client.allow_auto_create_topics` is true. A publisher then creates missing topics.

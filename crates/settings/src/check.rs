@@ -6,6 +6,10 @@ use serde_json::{Map, Value};
 /// with user-chosen names, such as `sources.orders`.
 const TEMPLATE: &str = "_";
 
+/// The keys that the last release had, each with the reason for its removal.
+const REMOVED: [(&str, &str); 1] =
+    [("kafka.topic_partitions", "each outbox stores its topics' partition counts")];
+
 /// Converts each setting in `value` to the type of its default in `pattern`. This is needed because environment
 /// variables are always strings. Returns a message for each unknown key and each value that cannot be converted.
 pub(crate) fn conform(pattern: &Value, value: &mut Value) -> Vec<String> {
@@ -58,6 +62,10 @@ fn named_tables(path: &str, template: &Value, given: &mut Map<String, Value>, pr
 
 fn unknown<'a>(path: &str, key: &str, known: impl Iterator<Item = &'a String>) -> String {
     let key_path = join(path, key);
+    if let Some((_, reason)) = REMOVED.iter().find(|(removed, _)| *removed == key_path) {
+        return format!("`{key_path}` no longer exists, because {reason}: remove it");
+    }
+
     let nearest = known
         .map(|candidate| (strsim::damerau_levenshtein(candidate, key), candidate))
         .min()

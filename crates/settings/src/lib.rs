@@ -256,6 +256,13 @@ mod tests {
         assert!(!error.contains("secret"));
     }
 
+    #[test]
+    fn removed_setting_is_refused_with_the_reason() {
+        let leftover = env(&[("BREW__KAFKA__TOPIC_PARTITIONS", "ratings=3")]);
+        let error = load::<Value>("[kafka]\npartitions = 6", None, leftover).unwrap_err().to_string();
+        assert!(error.contains("`kafka.topic_partitions` no longer exists, because"), "{error}");
+    }
+
     /// Here the user-named table is `sources.orders`, and its template is `sources._`.
     #[test]
     fn named_toml_section_inherits_defaults_from_the_underscore_section() {

@@ -8,14 +8,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use operations::topics::PARTITIONS;
 use tokio::process::{Child, Command};
-
-/// The setting with which the shop's publisher refuses a topic whose partition count has changed.
-pub(crate) fn shop_partitions() -> (&'static str, String) {
-    let count = std::env::var("BREW__KAFKA__PARTITIONS").unwrap_or_else(|_| PARTITIONS.to_string());
-    ("BREW__KAFKA__TOPIC_PARTITIONS", events::topic::ALL.map(|topic| format!("{topic}={count}")).join(","))
-}
 
 pub(crate) fn free_address() -> anyhow::Result<String> {
     Ok(format!("127.0.0.1:{}", free_port()?))

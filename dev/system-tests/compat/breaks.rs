@@ -3,7 +3,7 @@
 /// Each entry names the subject of one item in the changelog.
 /// The checks skip a command line or a JSON field that equals an entry.
 const BREAKS: &[&str] = &[
-    "inbox_0013",
+    "outbox_0032",
     "brewctl migrate --adopt",
     "brewctl migrate",
     "Consumer::new",
@@ -16,7 +16,7 @@ const BREAKS: &[&str] = &[
     "ConsumerHasGap",
     "brewctl outbox republish",
     "outbox-publisher",
-    "kafka.partitions",
+    "kafka.topic_partitions",
     "record sent to the dead-letter topic",
     "Failure::retry(why)",
     "/api/v1/failures",

@@ -5,8 +5,7 @@ use serde_json::json;
 use testkit::{TestDatabase, until};
 
 use crate::{
-    BASELINE, fixture_path, json_fields,
-    old_schema::Program,
+    fixture_path, json_fields,
     outboxes::{
         Release, RestoredOutbox, Stored, V1_2, V1_3, V1_4, V1_6, read_topic, restore, start_waiting_publisher,
     },
@@ -54,12 +53,8 @@ async fn finish(release: Release, stored_gaps: usize) {
     let RestoredOutbox { database, mut brew, topic, expected } = restore(release, "connector").await;
     let file = fixture_path(release.commit, "outboxes/connector.properties");
     brew.env.insert("BREW__SOURCES__DEFAULT__DEBEZIUM", file);
-    // The baseline's spill has the current schema.
-    let waiting = match release.commit {
-        BASELINE => None,
-        _ => Some(start_waiting_publisher(&brew, &topic).await),
-    };
-    waiting.iter().for_each(Program::freeze);
+    let publisher = start_waiting_publisher(&brew, &topic).await;
+    publisher.freeze();
 
     brew.run_publisher("migrate").await;
     let causes = gap_causes(&database).await;
@@ -70,14 +65,10 @@ async fn finish(release: Release, stored_gaps: usize) {
     assert!(causes.iter().all(|cause| accepted.contains(cause)), "{accepted}");
     assert_eq!(gap_causes(&database).await, [""; 0]);
 
-    if let Some(publisher) = waiting {
-        publisher.thaw();
-        publisher.until_ready().await;
-        until("the spilled rows", async || (read_topic(&topic).await.len() >= 3).then_some(())).await;
-        publisher.stop().await;
-    } else {
-        brew.run_publisher("--exit-when-drained").await;
-    }
+    publisher.thaw();
+    publisher.until_ready().await;
+    until("the spilled rows", async || (read_topic(&topic).await.len() >= 3).then_some(())).await;
+    publisher.stop().await;
     assert_eq!(published_keys(&topic).await, ["cup-1", "cup-3", "cup-3"]);
     json_fields::check(&brew, release.commit, "connector parked").await;
 

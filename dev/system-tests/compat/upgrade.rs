@@ -65,8 +65,7 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     let tables = databases::snapshot().await;
     let gateway = free_address();
     let mut services = start_consumers(brew, &gateway);
-    // The baseline's outboxes have the current schema, so a publisher would not wait on them.
-    services.extend((release != BASELINE).then(start_publisher));
+    services.push(start_publisher());
     join_all(services.iter().map(Program::assert_waits_for_migrate)).await;
     services.iter().for_each(Program::freeze);
 
@@ -81,7 +80,6 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     let provider = start_provider(gateway);
     provider.until_ready().await;
     services.iter().for_each(Program::thaw);
-    services.extend((release == BASELINE).then(start_publisher));
     join_all(services.iter().map(Program::until_ready)).await;
     until("orders 9 to 12 finish without an operator", async || {
         let open = "select count(*) from orders where id >= 9 and status in ('pending', 'confirmed')";

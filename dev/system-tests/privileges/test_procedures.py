@@ -44,11 +44,12 @@ grant brew_publisher to brew_owner, brew_operator;
 grant create on schema public to app;
 SQL
 """
+# The down files of the migrations that version 1.4.0 lacks, newest first.
 NEW_MIGRATIONS = [
-    "crates/outbox/migrations/0031_*.down.sql",
-    "crates/inbox/migrations/0013_*.down.sql",
-    "crates/inbox/migrations/0012_*.down.sql",
-    "crates/inbox/migrations/0011_*.down.sql",
+    file
+    for part, first in [("outbox", "0031"), ("inbox", "0011")]
+    for file in sorted(ROOT.glob(f"crates/{part}/migrations/*.down.sql"), reverse=True)
+    if file.name > first
 ]
 APPLICATION = "127.0.0.1:8000"
 CONNECTOR = """
@@ -151,6 +152,12 @@ class Site:
 @pytest.fixture(params=["15", "18"])
 def site(request: pytest.FixtureRequest, logs: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setenv("BREW_POSTGRES_BIN", f"{os.environ['CONDA_POSTGRES']}/{request.param}/bin")
+    with hosted_site(logs) as hosted:
+        yield hosted
+
+
+@contextmanager
+def hosted_site(logs: Path) -> Iterator[Site]:
     with TemporaryDirectory(prefix="brew-procedures-") as name, closing(Supervisor(logs)) as supervisor:
         folder = Path(name)
         # Postgres may run as another user.
@@ -179,11 +186,11 @@ def use_iam_for_the_publisher(site: Site) -> None:
 
 def upgrade(site: Site) -> None:
     """Reverts the newest migrations first."""
-    files = " ".join(f"{ROOT}/{pattern}" for pattern in NEW_MIGRATIONS)
-    forget = "delete from outbox_migrations where version ~ '^(outbox_0031|inbox_001[123])'"
+    files = " ".join(map(str, NEW_MIGRATIONS))
+    forget = "delete from outbox_migrations where version ~ '^(outbox_00(3[1-9]|[4-9])|inbox_00(1[1-9]|[2-9]))'"
     site.run(f"""(echo "set search_path = brew; {forget};"; cat {files}) | psql "$ADMIN_URL" -1 -v ON_ERROR_STOP=1""")
 
-    assert "applied 4 migration(s)" in site.run(INSTALL)
+    assert f"applied {len(NEW_MIGRATIONS)} migration(s)" in site.run(INSTALL)
     site.run('DATABASE_URL="$OPERATOR_URL" brewctl inbox status')
     site.follow_one_event()
 

@@ -113,10 +113,6 @@ impl Shop {
         let url = |service| self.database(service).url;
         let mut settings = match name {
             PUBLISHER => vec![
-                (
-                    "BREW__KAFKA__TOPIC_PARTITIONS",
-                    events::topic::ALL.map(|name| format!("{name}=6")).join(","),
-                ),
                 ("BREW__SOURCES__ORDERS__URL", url(ORDERS)),
                 ("BREW__SOURCES__INVENTORY__URL", url(INVENTORY)),
                 ("BREW__SOURCES__PAYMENTS__URL", url(PAYMENTS)),

@@ -112,7 +112,6 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), relay::
     // The service wakes this relay through an in-process channel, so the relay needs no LISTEN connection.
     let source = Source { workers, stands_by: false, ..Source::new("orders", url) };
     let mut setup = Setup::new(source, settings.kafka.clone());
-    setup.kafka.topic_partitions = [(settings.topics.orders.clone(), settings.kafka.partitions)].into();
     setup.options = options;
     setup.upkeep = upkeep;
     setup.wake = service.new_events.clone();

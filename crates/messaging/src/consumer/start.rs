@@ -10,8 +10,8 @@ use crate::{Error, KafkaOptions, admin};
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the consumer's topics exist with the configured partition count, or until `shutdown`. `on_check`
-/// receives each check's error, or `None` on success, so that the service can report its readiness.
+/// Waits until the consumer's topics exist, or until `shutdown`. `on_check` receives each check's error, or `None` on
+/// success, so that the service can report its readiness.
 pub async fn wait_for_topics(
     kafka: &KafkaOptions,
     options: &ConsumerOptions,

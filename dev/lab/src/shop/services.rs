@@ -8,7 +8,7 @@ use local_dev::{local::State, profile::Profile};
 use operations::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check};
 
 use crate::{
-    service_process::{ServiceProcess, free_address, shop_partitions},
+    service_process::{ServiceProcess, free_address},
     steps,
 };
 
@@ -98,7 +98,6 @@ fn specs(
     for _ in 0..PUBLISHERS {
         let settings = vec![
             brokers(),
-            shop_partitions(),
             ("BREW__SOURCES__ORDERS__URL", state.database_url(ORDERS)?),
             ("BREW__SOURCES__INVENTORY__URL", state.database_url(INVENTORY)?),
             ("BREW__SOURCES__PAYMENTS__URL", state.database_url(PAYMENTS)?),

@@ -15,8 +15,6 @@ use tokio::{
     process::Command,
 };
 
-use crate::service_process::shop_partitions;
-
 /// The delivery guarantee for order-service's outbox.
 #[derive(clap::Args)]
 pub struct Delivery {
@@ -106,7 +104,6 @@ fn publisher(state: &State, delivery: &Delivery) -> anyhow::Result<Command> {
     let mut command = service_command("outbox-publisher")?;
     command
         .args(["--exit-when-drained", "--print-records"])
-        .envs([shop_partitions()])
         .env("BREW__SOURCES__ORDERS__URL", state.database_url(ORDERS)?)
         .env("BREW__SOURCES__ORDERS__DELIVERY", &delivery.delivery)
         .env("BREW__KAFKA__BROKERS", state.brokers()?);
