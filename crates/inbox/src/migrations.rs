@@ -42,6 +42,9 @@ pub fn migrations() -> Vec<Migration> {
         migration!("inbox", "0011_watches"),
         migration!("inbox", "0012_advice"),
         migration!("inbox", "0013_safe_defaults"),
+        migration!("inbox", "0014_order_across_partitions"),
+        migration!("inbox", "0015_holds_across_partitions"),
+        migration!("inbox", "0016_group_members"),
     ]
     .map(repeatable)
     .into()

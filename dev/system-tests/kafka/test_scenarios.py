@@ -297,7 +297,7 @@ def test_receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
         receiver = app.start(
             f"inbox-receiver --consumer billing --topic bills --url http://{HOST}:{free_port()}"
         )
-        until("the start", lambda: "receiving" in receiver.log_file.read_text())
+        until("the start", lambda: "failed to check the group" in receiver.log_file.read_text())
         until("the failed check", lambda: "kafka: unavailable" in admin_page(receiver, "/readyz"))
 
 

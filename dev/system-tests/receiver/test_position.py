@@ -157,15 +157,22 @@ def test_inbox_that_cannot_be_pruned_is_reported(app: Application) -> None:
 def test_second_database_with_the_same_consumer_is_reported(app: Application) -> None:
     other = app.enter_context(Application(app.supervisor.logs))
     other.name = app.name
-    receivers = []
     for tenant in (app, other):
         tenant.serve(tenant.apply)
-        receivers.append(tenant.start_receiver())
+    receiver = app.start_receiver()
+    until("the first member", lambda: app.assignments() == [6])
+
+    # A starting receiver waits for the other database's member, but a running one joins again without a check.
+    receiver.freeze()
+    until("the end of its session", lambda: app.assignments() == [])
+    other.start_receiver()
+    until("the second member", lambda: app.assignments() == [6])
+    receiver.thaw()
     until("both members", lambda: app.assignments() == [3, 3])
 
     for partition in range(6):
         app.send(f"a{partition}:", partition=partition)
-    await_text(receivers[0], "/metrics", "other_database")
+    await_text(receiver, "/metrics", "other_database")
     assert "another database" in other.doctor(status=1)
 
 
@@ -184,6 +191,30 @@ def test_new_partition_is_read_and_a_marker_is_neither_lag_nor_gap(app: Applicat
     until("no lag", lambda: metric(receiver, "brew_consumer_lag_records") == 0)
     delete_before(app, 12)
     app.doctor()
+
+
+def test_keys_that_swap_partitions_pass_a_cut_on_transaction_markers(app: Application) -> None:
+    app.producer = Producer({"bootstrap.servers": app.environment["KAFKA_BROKERS"], "transactional.id": app.name})
+    app.producer.init_transactions()
+    for event, partition, end_transaction in [
+        ("a1", 0, app.producer.commit_transaction),
+        ("b1", 1, app.producer.commit_transaction),
+        ("x1", 0, app.producer.abort_transaction),
+    ]:
+        app.producer.begin_transaction()
+        app.send(event, partition=partition)
+        end_transaction()
+
+    # Each partition pauses just after the marker for which the other one waits. Partition 2 is empty.
+    app.producer.begin_transaction()
+    for event, partition, after in [("a2", 1, ";6;0:4"), ("b2", 0, ";6;1:2,2:99")]:
+        app.producer.produce(app.name, event, event[0], partition, headers={"event-id": event, "outbox-after": after})
+    app.producer.commit_transaction()
+
+    app.serve(app.apply)
+    app.start_receiver()
+    app.await_applied(4)
+    assert sorted(app.applied(), key=lambda event: event[0]) == ["a1", "a2", "b1", "b2"]
 
 
 def test_receiver_works_behind_a_transaction_pooler(app: Application) -> None:
@@ -213,6 +244,9 @@ def test_receiver_works_behind_a_transaction_pooler(app: Application) -> None:
     app.sql("update processed_outbox_ids set processed_at = now() - interval '1 year'")
     until("the pruner", lambda: app.sql("select count(*) from processed_outbox_ids") == 0)
     assert app.applied() == events(1, 40)
+
+    app.start_receiver(database__url=pooled)
+    until("both members", lambda: app.assignments() == [3, 3])
 
 
 def test_key_that_the_encoding_cannot_hold_stops_nothing(app: Application) -> None:

@@ -10,7 +10,7 @@ use inbox::{
 use messaging::{
     admin::{self, InternalTopic, validate_creation},
     group::Group,
-    reader::{PEEK_PROBLEM, peek},
+    reader::{PEEK_PROBLEM, first_record, peek},
 };
 use outbox::{
     admin::finding::{Finding, Level, Report},
@@ -19,7 +19,10 @@ use outbox::{
 use secrecy::ExposeSecret;
 use tokio_postgres::{Client, types::Type};
 
-use crate::{collisions, endpoint::Endpoint, monitor::is_group_ahead, report, retention, settings::Settings};
+use crate::{
+    collisions, endpoint::Endpoint, membership, monitor::is_group_ahead, report, retention,
+    settings::Settings,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A running receiver must advance each partition that has unread records within this many seconds.
@@ -87,6 +90,7 @@ async fn check_all(settings: anyhow::Result<&Settings>) -> anyhow::Result<Vec<Fi
             }
             Err(error) => findings.push(finding("waiting events", Err(error.into()))),
         }
+        findings.push(finding("group", check_group(settings).await));
     }
     for topic in &settings.topics {
         findings.push(finding(topic, check_flow(settings, topic).await));
@@ -201,6 +205,26 @@ async fn check_position(
     Err(problem("the group's offsets stay ahead of this database's", report::OTHER_DATABASE.advice))
 }
 
+async fn check_group(settings: &Settings) -> anyhow::Result<Passed> {
+    let group = Group::new(&settings.kafka, &settings.consumer)?;
+    let mut members = Vec::new();
+
+    // After a failover or a restore, the members need a moment to report again.
+    for _ in 0..PROGRESS_SECONDS {
+        members = match membership::foreign_members(settings, &group).await {
+            Ok(members) => members,
+            Err(error) => {
+                return Ok(Passed::Warning(format!("is not checked: {}", telemetry::chain(&error))));
+            }
+        };
+        if members.is_empty() {
+            return Ok(Passed::Fine("no member is known to use another database"));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Err(problem(format!("{}: {}", membership::FOREIGN_MEMBERS, members.join(", ")), membership::FIX))
+}
+
 async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passed> {
     let Settings { kafka, consumer, .. } = settings;
     let fix = format!("check KAFKA_BROKERS, or run: brewctl topics --topic {topic} --consumer {consumer}");
@@ -214,7 +238,8 @@ async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passe
     let group = Group::new(kafka, consumer)?;
     let before = group.committed(topics).await?.offsets;
     let from = group.starts(topics).await?.zip(&before, i64::max);
-    let mut waiting = group.ends(topics).await?;
+    let ends = group.ends(topics).await?;
+    let mut waiting = ends.clone();
     if group.members(consumer).await?.is_empty() {
         return Ok(Passed::Warning("no receiver is running, or its group is rebalancing".to_owned()));
     }
@@ -227,10 +252,20 @@ async fn check_flow(settings: &Settings, topic: &String) -> anyhow::Result<Passe
             None => return Ok(Passed::Warning(format!("is not checked, because {PEEK_PROBLEM}"))),
         }
     }
-    Err(problem(
-        "records are waiting, and their offset does not advance",
-        "read the receiver's /readyz and log",
-    ))
+
+    // A record that waits at a cut is not stuck. The partition of its predecessors is judged instead.
+    let is_unread =
+        |&(other, end): &(i32, i64)| from.get(topic, other) < end && end <= ends.get(topic, other);
+    for stalled in waiting.iter() {
+        let Some(record) = first_record(kafka, topic, &from, &[stalled].into_iter().collect()).await? else {
+            continue;
+        };
+        if !record.predecessors_in(None).is_some_and(|found| found.ends.iter().any(is_unread)) {
+            let found = "records are waiting, and their offset does not advance";
+            bail!(problem(found, "read the receiver's /readyz and log"));
+        }
+    }
+    Ok(Passed::Fine("is being consumed; some partitions wait for older records from before a repartition"))
 }
 
 /// The receiver does not start until this topic exists.
@@ -239,7 +274,10 @@ async fn check_dead_letter_topic(
     topic: &str,
 ) -> anyhow::Result<()> {
     let name = events::topic::dead_letter(topic, consumer);
-    let Some(spec) = admin::spec_if_missing(kafka, &name).await? else { return Ok(()) };
+    let Some(spec) = admin::spec_if_missing(kafka, &name).await? else {
+        let risk = admin::ReplicationRisk::of(kafka, &name).await?;
+        return risk.map_or(Ok(()), |risk| Err(problem(risk.found, risk.fix)));
+    };
 
     let fix = format!("create {name} with your Kafka's own tools, and grant this login Write on it");
     validate_creation(kafka, &spec.of_dead_letters(), TIMEOUT)

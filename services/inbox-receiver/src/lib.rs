@@ -10,6 +10,7 @@ mod delivery_line;
 mod doctor;
 mod endpoint;
 mod event;
+mod membership;
 mod monitor;
 mod partitions;
 pub mod protocol;

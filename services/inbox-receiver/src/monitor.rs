@@ -1,4 +1,5 @@
 //! Sweeps and counts the waiting events. These queries read the whole table, so they have their own connection.
+//! The same loop reports this receiver's [membership].
 
 use std::{
     convert::Infallible,
@@ -24,7 +25,7 @@ use tokio::{
 };
 use tokio_postgres::types::Type;
 
-use crate::{settings::Settings, store};
+use crate::{membership, settings::Settings, store};
 
 static SWEEP: LazyLock<String> = LazyLock::new(|| store::expand(include_str!("../sql/sweep.sql")));
 
@@ -71,6 +72,8 @@ async fn sample_until_error(
     let mut times_ahead = 0;
     let mut had_problem = false;
     loop {
+        timeout(store::TIMEOUT, membership::report(session, &settings.member_id)).await??;
+
         let started = Instant::now();
         let status = timeout(store::TIMEOUT, consumer_status(session)).await??;
         if status.waiting() > 0 {

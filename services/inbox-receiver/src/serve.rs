@@ -9,7 +9,8 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    clients::Clients, collisions, doctor, monitor, receiver, report::Reporter, retention, settings::Settings,
+    clients::Clients, collisions, doctor, membership, monitor, receiver, report::Reporter, retention,
+    settings::Settings,
 };
 
 const START_RETRY_WAIT: Duration = Duration::from_secs(2);
@@ -57,8 +58,16 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
         if shutdown.run_until_cancelled(start).await.is_none() {
             return Ok(());
         }
+        let receive = async {
+            let admission = membership::await_admission(settings, &monitored, &health);
+            if shutdown.run_until_cancelled(admission).await.is_none() {
+                return Ok(());
+            }
+            tracing::info!(consumer = settings.consumer, topics = ?consumer.options.topics, "receiving");
+            receiver::run(&clients, &consumer.options, &mut reporter, &shutdown).await
+        };
         tokio::select! {
-            result = receiver::run(&clients, &consumer.options, &mut reporter, &shutdown) => result,
+            result = receive => result,
             never = monitor::run(settings, &monitored, &health, sample) => match never {},
             never = collisions::log(settings) => match never {},
         }
@@ -83,5 +92,4 @@ async fn await_start(settings: &Settings, consumer: &Consumer, health: &Health, 
         tokio::time::sleep(START_RETRY_WAIT).await;
     }
     health.ready(START);
-    tracing::info!(consumer = settings.consumer, topics = ?consumer.options.topics, "receiving");
 }

@@ -63,6 +63,8 @@ pub(crate) struct Settings {
     pub(crate) inbox: inbox::Options,
     #[serde(skip)]
     pub(crate) print_deliveries: bool,
+    #[serde(skip, default = "crate::membership::random_id")]
+    pub(crate) member_id: String,
 }
 
 #[derive(Deserialize)]

@@ -1,0 +1,1 @@
+alter table inbox_consumers drop column members;
