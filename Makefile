@@ -358,8 +358,8 @@ $(KAFKA_JARS)/complete:
 	@$(BUILD_TESTED) && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
 test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
 	@$(BUILD_TESTED)
-	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- \
-	    $(PYTEST) dev/system-tests/privileges/test_roles.py
+	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug KAFKA_JARS=$(KAFKA_JARS) $(BREW) local run --profile roles --fast -- \
+	    $(PYTEST) dev/system-tests/privileges/test_roles.py dev/system-tests/privileges/test_repartition.py --logs=$(TARGET)/roles-logs
 	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
 
 KAFKAJS := $(TARGET)/kafkajs
@@ -370,10 +370,11 @@ test-advice: $(VENV)/ready $(KAFKAJS)/ready $(KAFKA_JARS)/complete ## Cause each
 	@KAFKAJS=$(KAFKAJS) KAFKA_JARS=$(KAFKA_JARS) BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile advice --fast -- \
 	    dev/system-tests/parallel.sh 6 $(PYTEST) dev/system-tests/advice --logs=$(TARGET)/advice-logs --cases='$(CASES)'
 
-test-procedures: $(VENV)/ready $(CONDA_POSTGRES)/15/bin/postgres $(CONDA_POSTGRES)/18/bin/postgres ## Run the manual's procedures with the production page's roles, on Postgres 15 and 18
+test-procedures: $(VENV)/ready $(KAFKA_JARS)/complete $(CONDA_POSTGRES)/15/bin/postgres $(CONDA_POSTGRES)/18/bin/postgres ## Run the manual's procedures with the production page's roles, on Postgres 15 and 18
 	@$(BUILD_TESTED)
-	@BREW_BIN=$(TARGET)/debug CONDA_POSTGRES=$(CONDA_POSTGRES) $(BREW) local run --profile procedures --fast -- \
-	    $(PYTEST) dev/system-tests/privileges/test_procedures.py --logs=$(TARGET)/procedures-logs --cases='$(CASES)'
+	@BREW_BIN=$(TARGET)/debug CONDA_POSTGRES=$(CONDA_POSTGRES) KAFKA_JARS=$(KAFKA_JARS) $(BREW) local run --profile procedures --fast -- \
+	    $(PYTEST) dev/system-tests/privileges/test_procedures.py dev/system-tests/privileges/test_move.py \
+	    --logs=$(TARGET)/procedures-logs --cases='$(CASES)'
 
 # CASES is a regular expression that selects cells by name, such as 'swap|/filtered/list'.
 test-debezium-behaviour: $(DEBEZIUM)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run Debezium and connector mode through the same database work (needs pg_repack)

@@ -1,6 +1,10 @@
 //! Reads and writes the offsets of a consumer group without joining it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use backon::{BlockingRetryable, ConstantBuilder};
 use rdkafka::{
@@ -15,7 +19,7 @@ use crate::{
     plain_client::{LongLived, Plain, discard_events},
 };
 pub use crate::{
-    native::GroupDescription,
+    native::{GroupDescription, GroupListing},
     survey::{GroupOffset, PartitionLog},
 };
 
@@ -130,7 +134,36 @@ impl Group {
         Ok((group.is_stable || group.members.is_empty()).then_some(group.topics))
     }
 
-    async fn describe(&self, name: &str) -> Result<GroupDescription, Error> {
+    /// Lists the cluster's consumer groups. The list is complete only with Describe on the cluster.
+    pub async fn list(&self) -> Result<Vec<GroupListing>, Error> {
+        let list = |client: &Plain| {
+            native::list_groups(client.client(), TIMEOUT).map_err(Error::kafka("list the consumer groups"))
+        };
+        self.client.run(list).await
+    }
+
+    /// The offsets that the group `name` has committed in the first `count` partitions of `topic`, by partition. A
+    /// partition without one has no entry.
+    pub async fn offsets_of(
+        &self,
+        name: &str,
+        topic: &str,
+        count: usize,
+    ) -> Result<BTreeMap<i32, GroupOffset>, Error> {
+        let name = name.to_owned();
+        let mut partitions = TopicPartitionList::new();
+        for partition in (0..).take(count) {
+            partitions.add_partition(topic, partition);
+        }
+        let fetch = move |client: &Plain| {
+            native::group_offsets(client.client(), &name, &partitions, TIMEOUT)
+                .map_err(Error::kafka("read a consumer group's offsets"))
+        };
+        self.client.run(fetch).await
+    }
+
+    /// Like [`Self::description`], but fails while the group has no coordinator.
+    pub async fn describe(&self, name: &str) -> Result<GroupDescription, Error> {
         let name = name.to_owned();
         let describe = move |client: &Plain| {
             native::describe_group(client.client(), &name, TIMEOUT)

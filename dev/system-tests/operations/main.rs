@@ -15,10 +15,12 @@ mod inbox_commands;
 mod isolation;
 mod journal;
 mod listeners;
+mod moved_keys;
 mod outbox_commands;
 mod provider;
 mod receiver;
 mod recovery_commands;
+mod repartition;
 mod restart;
 mod restore;
 #[path = "../shop/mod.rs"]

@@ -36,7 +36,7 @@ USERS = (ORDER, INVENTORY, PAYMENT, PUBLISHER, TOPICS_JOB, OPERATOR)
 DESCRIBE = {"DESCRIBE"}
 READ, WRITE, CREATE = DESCRIBE | {"READ"}, DESCRIBE | {"WRITE"}, DESCRIBE | {"CREATE"}
 CONSUME = READ | {"DESCRIBE_CONFIGS"}
-EVENTS = {PUBLISHER: WRITE | {"DESCRIBE_CONFIGS"}, OPERATOR: CONSUME | WRITE, TOPICS_JOB: CREATE}
+EVENTS = {PUBLISHER: CONSUME | WRITE, OPERATOR: CONSUME | WRITE, TOPICS_JOB: CREATE}
 DEAD_LETTERS = {OPERATOR: CONSUME | WRITE, TOPICS_JOB: CREATE}
 PROGRESS = {PUBLISHER: READ | WRITE, TOPICS_JOB: CREATE}
 
@@ -60,10 +60,10 @@ GROUPS: Table = {
     "order-service": {ORDER: READ, OPERATOR: DESCRIBE},
     "inventory-service": {INVENTORY: READ, ORDER: DESCRIBE, OPERATOR: DESCRIBE},
     "payment-service": {PAYMENT: READ, ORDER: DESCRIBE, OPERATOR: DESCRIBE},
-    "brew.answered.inventory-service": {INVENTORY: READ, ORDER: DESCRIBE},
-    "brew.answered.payment-service": {PAYMENT: READ, ORDER: DESCRIBE},
+    "brew.answered.inventory-service": {INVENTORY: READ, ORDER: DESCRIBE, OPERATOR: DESCRIBE},
+    "brew.answered.payment-service": {PAYMENT: READ, ORDER: DESCRIBE, OPERATOR: DESCRIBE},
     "brew-reader": dict.fromkeys((ORDER, INVENTORY, PAYMENT, PUBLISHER, OPERATOR), DESCRIBE),
-    "unrelated": {},
+    "unrelated": {OPERATOR: DESCRIBE},
 }
 TRANSACTIONAL_IDS: Table = {
     "brew-relay-order-service-0": {PUBLISHER: WRITE},
@@ -71,6 +71,7 @@ TRANSACTIONAL_IDS: Table = {
     "brew-relay-payment-service-3": {PUBLISHER: WRITE},
     "unrelated": {},
 }
+CLUSTER: Table = {"kafka-cluster": {TOPICS_JOB: {"DESCRIBE_CONFIGS"}, OPERATOR: DESCRIBE}}
 TIMEOUT_SECONDS = 30
 
 
@@ -135,12 +136,13 @@ def test_tables_cover_every_user_and_rule() -> None:
     tables: dict[object, Table] = {
         ResourceType.TOPIC: TOPICS,
         ResourceType.GROUP: GROUPS,
+        ResourceType.BROKER: CLUSTER,
         ResourceType.TRANSACTIONAL_ID: TRANSACTIONAL_IDS,
     }
     assert sorted(read_acls()) == sorted(USERS)
     for acls in read_acls().values():
         for acl in acls:
-            assert any(name.startswith(acl.name) for name in tables[acl.restype]), acl
+            assert any(name.startswith(acl.name.removesuffix("*")) for name in tables[acl.restype]), acl
 
 
 def test_all_topic_operations(admins: dict[str, AdminClient], subtests: pytest.Subtests) -> None:
@@ -191,6 +193,14 @@ def test_describe_configs(admins: dict[str, AdminClient], subtests: pytest.Subte
         admins[user].describe_configs([resource])[resource].result()
 
     check(subtests, TOPICS, "DESCRIBE_CONFIGS", describe)
+
+
+def test_describe_broker_configs(admins: dict[str, AdminClient], subtests: pytest.Subtests) -> None:
+    def describe(user: str, _cluster: str) -> None:
+        resource = ConfigResource("broker", "1")
+        admins[user].describe_configs([resource])[resource].result()
+
+    check(subtests, CLUSTER, "DESCRIBE_CONFIGS", describe)
 
 
 def test_transactions(kafka: KafkaCluster, subtests: pytest.Subtests) -> None:

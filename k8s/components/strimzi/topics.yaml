@@ -1,6 +1,4 @@
-# The same topics as `brewctl topics` creates. Do not simply edit a partition count, because it determines each order's
-# partition. A service whose configured count differs does not become ready. docs/operations/runbook.md describes how to
-# add partitions.
+# The same topics as `brewctl topics` creates. docs/shop/runbook.md describes how to add partitions.
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaTopic
 metadata:

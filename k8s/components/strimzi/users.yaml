@@ -110,12 +110,13 @@ spec:
   authorization:
     type: simple
     acls:
+      # The publisher reads only to check whether a restore of its database has undone a change of partition count.
       - resource: {type: topic, name: brew.orders.v1, patternType: literal}
-        operations: [Write, DescribeConfigs]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.inventory.v1, patternType: literal}
-        operations: [Write, DescribeConfigs]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.payments.v1, patternType: literal}
-        operations: [Write, DescribeConfigs]
+        operations: [Read, Write, DescribeConfigs]
       # Only exactly-once delivery needs the remaining rules.
       - resource: {type: topic, name: brew.progress., patternType: prefix}
         operations: [Read, Write]
@@ -140,6 +141,9 @@ spec:
       # `brewctl topics` creates missing topics. It never changes or deletes one.
       - resource: {type: topic, name: brew., patternType: prefix}
         operations: [Create, Describe]
+      # It reads the brokers' default replication.
+      - resource: {type: cluster}
+        operations: [DescribeConfigs]
 ---
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaUser
@@ -169,13 +173,8 @@ spec:
         operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.orders.v1.payment-service.dlq, patternType: literal}
         operations: [Read, Write, DescribeConfigs]
-      # The console shows the lag of each consumer.
-      - resource: {type: group, name: order-service, patternType: literal}
+      # The console shows the lag of each consumer, and `brewctl outbox repartition` must find every group.
+      - resource: {type: group, name: "*", patternType: literal}
         operations: [Describe]
-      - resource: {type: group, name: inventory-service, patternType: literal}
-        operations: [Describe]
-      - resource: {type: group, name: payment-service, patternType: literal}
-        operations: [Describe]
-      # Topic readers look up this group's coordinator. They never join the group or commit to it.
-      - resource: {type: group, name: brew-reader, patternType: literal}
+      - resource: {type: cluster}
         operations: [Describe]

@@ -5,8 +5,10 @@ mod explain;
 mod find;
 mod hindrance;
 mod list;
+mod move_cluster;
 mod names;
 mod parked;
+mod repartition;
 mod republish;
 pub(crate) mod selector;
 mod status;
@@ -125,6 +127,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         change: control::Change,
     },
+    /// Make the selected outboxes accept another Kafka cluster: the one in KAFKA_BROKERS or --config. Needs --why.
+    ///
+    /// Publishers send only to the cluster that their outbox has stored. The old cluster need not be reachable, and no
+    /// record is copied from it. docs/operations/move-kafka.md has the whole procedure.
+    Move(move_cluster::Args),
+    /// Give a topic more partitions, and keep each key's order. Writers, publishers and consumers keep running.
+    ///
+    /// Covers every selected outbox that writes to the topic, and pauses them briefly. It also adopts partitions that
+    /// somebody else has added, finishes an interrupted run, and repairs a count that a restore has undone.
+    Repartition(repartition::Args),
     /// Show or set the publish mode.
     ///
     /// Publishers switch within seconds. No event is lost, and each aggregate's events stay in order.
@@ -173,6 +185,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::EnableBinary(change) => control::enable_binary(&change).await,
         Command::PruneAdopted(change) => control::prune_adopted(&change).await,
         Command::Rename { name, change } => control::rename(&name, &change).await,
+        Command::Move(args) => move_cluster::run(args).await,
+        Command::Repartition(args) => repartition::run(args).await,
         Command::Mode { mode, change } => control::mode(mode, &change).await,
         Command::Selftest(args) => selftest::run(&args).await,
     }

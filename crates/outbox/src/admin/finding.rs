@@ -9,15 +9,17 @@ use std::fmt::{self, Display};
 use serde::{Deserialize, Serialize};
 
 /// The advised commands that need the outbox's database. Advice prints any other command as it is.
-const COMMANDS: [Command; 13] = [
+const COMMANDS: [Command; 15] = [
     Command::Brewctl("dlq list"),
     Command::Brewctl("migrate"),
     Command::Brewctl("outbox accept-gap"),
     Command::Brewctl("outbox explain"),
     Command::Brewctl("outbox mode"),
+    Command::Brewctl("outbox move"),
     Command::Brewctl("outbox parked"),
     Command::Brewctl("outbox redrive"),
     Command::Brewctl("outbox rename"),
+    Command::Brewctl("outbox repartition"),
     Command::Brewctl("outbox resume"),
     Command::Brewctl("outbox verify"),
     Command::Either("migrate"),
