@@ -25,6 +25,8 @@ pub(crate) struct Record {
     pub(crate) place: String,
     pub(crate) topic: String,
     pub(crate) partition: i32,
+    /// Of a key's records in different partitions, the one with the lower count is earlier.
+    pub(crate) partition_count: i32,
     pub(crate) source: String,
     pub(crate) id: i64,
     pub(crate) event_id: Option<Uuid>,

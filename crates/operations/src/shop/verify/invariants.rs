@@ -171,7 +171,7 @@ fn copies_agree(evidence: &Evidence) -> Checked {
         let one = *first.entry(id).or_insert(record);
         let same = one.payload_hash == record.payload_hash
             && one.key == record.key
-            && one.partition == record.partition;
+            && (one.partition == record.partition || one.partition_count != record.partition_count);
         if !same {
             broken.push(format!("{} and {} are differing copies of one event", one.place, record.place));
         }
@@ -183,7 +183,11 @@ fn order_per_aggregate(evidence: &Evidence) -> Checked {
     let mut last: BTreeMap<(&str, &str, &str), i64> = BTreeMap::new();
     let mut known: BTreeSet<Uuid> = BTreeSet::new();
     let mut broken = Vec::new();
-    for record in &evidence.records {
+
+    // The sort is stable, so each partition's records stay in offset order.
+    let mut records = Vec::from_iter(&evidence.records);
+    records.sort_by_key(|record| record.partition_count);
+    for record in records {
         if !record.event_id.is_some_and(|id| known.insert(id)) {
             continue;
         }

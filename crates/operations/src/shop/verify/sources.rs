@@ -202,6 +202,7 @@ fn fact_of(record: &Received) -> Option<Fact> {
         place: record.place().to_string(),
         topic: record.topic.clone(),
         partition: record.partition,
+        partition_count: record.partition_count(),
         source: text(header::OUTBOX_SOURCE).to_owned(),
         id: text(header::OUTBOX_ID).parse().unwrap_or_default(),
         event_id,

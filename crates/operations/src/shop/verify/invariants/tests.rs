@@ -30,6 +30,7 @@ fn valid_history() -> Evidence {
             place: format!("{}/0/{offset}", row.topic),
             topic: row.topic.clone(),
             partition: 0,
+            partition_count: 0,
             source: row.source.clone(),
             id: row.id,
             event_id: Some(row.event_id),
@@ -122,6 +123,16 @@ fn all_invariants_still_hold_if_a_kafka_record_is_duplicated() {
         evidence.records.push(repeat);
     });
     assert!(repeated.is_empty(), "{repeated:?}");
+}
+
+#[test]
+fn moved_key_is_in_order_although_its_new_partition_is_read_first() {
+    let broken = broken_by(|evidence| {
+        evidence.records[1].partition = 7;
+        evidence.records[1].partition_count = 9;
+        evidence.records.swap(0, 1);
+    });
+    assert!(broken.is_empty(), "{broken:?}");
 }
 
 type Fault = fn(&mut Evidence);
