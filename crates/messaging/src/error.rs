@@ -24,6 +24,15 @@ pub enum Error {
     /// A topic's configuration or metadata could not be read, or access to the topic was denied.
     #[error("topic `{topic}`: {problem}")]
     Configuration { topic: String, problem: String },
+    /// A new topic would get fewer replicas than the cluster's default. `reason` is the broker's.
+    #[error("topic `{topic}`: too few brokers are running for default.replication.factor: {reason}")]
+    TooFewBrokers { topic: String, reason: String },
+    /// The brokers belong to another cluster than the one to which the outbox has published.
+    #[error(
+        "the outbox belongs to the Kafka cluster {stored}, but the brokers at {brokers} are the cluster \
+         {found}; correct the brokers, or see `brewctl outbox move --dry-run`"
+    )]
+    ForeignCluster { stored: String, found: String, brokers: String },
     /// A required topic does not exist.
     #[error("topic `{0}` does not exist")]
     NoTopic(String),

@@ -6,10 +6,12 @@
 //!   dead-lettered.
 //! * [`dead_letter`] writes copies of the records that a consumer could not apply, and sends them back to their topics.
 //! * [`reader`] and [`group`] read records and offsets without joining a group.
+//! * [`layout`] keeps a key's order when a topic gets more partitions.
 //! * [`admin`] creates, checks and deletes topics.
 
 pub mod admin;
 mod client_log;
+mod cluster;
 pub mod consumer;
 pub mod dead_letter;
 mod embedded;
@@ -17,12 +19,14 @@ mod end_offsets;
 mod error;
 pub mod group;
 mod internal_topics;
+pub mod layout;
 mod login;
 mod missing_topics;
 mod native;
 mod offsets;
 mod options;
 mod partition;
+mod partition_count;
 pub mod placement;
 mod plain_client;
 pub mod processing;
@@ -31,8 +35,11 @@ mod raw_headers;
 pub mod reader;
 mod received;
 mod record;
+mod record_ends;
 mod redrive;
+mod replication;
 mod retention;
+mod rights;
 pub mod send_failure;
 mod survey;
 mod topic_creator;

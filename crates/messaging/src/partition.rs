@@ -14,11 +14,21 @@ pub enum Partitioner {
 
 impl Partitioner {
     /// Parses a value of librdkafka's `partitioner` property.
-    pub(crate) fn from_property(value: &str) -> Option<Self> {
+    #[must_use]
+    pub fn from_property(value: &str) -> Option<Self> {
         match value.trim_end_matches("_random") {
             "murmur2" => Some(Self::Murmur2),
             "consistent" => Some(Self::Crc32),
             _ => None,
+        }
+    }
+
+    /// The value of `kafka.client.partitioner` that selects this partitioner. An outbox stores this name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "murmur2_random",
+            Self::Crc32 => "consistent_random",
         }
     }
 

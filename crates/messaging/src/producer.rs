@@ -22,6 +22,7 @@ mod acks;
 mod assignment;
 mod client;
 mod failure;
+mod identity;
 mod partition_backoff;
 mod phase;
 mod pool;
@@ -38,7 +39,7 @@ use futures::future::OptionFuture;
 use rdkafka::{config::ClientConfig, metadata::Metadata, producer::Producer as _};
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::{Error, KafkaOptions, Partitioner, Record, login::Login};
+use crate::{Error, KafkaOptions, Partitioner, Record, cluster, login::Login};
 
 pub use acks::Ack;
 use acks::Acks;
@@ -69,6 +70,16 @@ pub struct SendOutcome {
 }
 
 impl SendOutcome {
+    /// The outcome of a batch of `records` that may have gone to another cluster. Its acks and refusals mean nothing.
+    #[must_use]
+    pub fn in_other_cluster(records: usize) -> Self {
+        Self {
+            acks: vec![None; records],
+            refused: Vec::new(),
+            failure: Some(ProducerFailure::ClusterChanged),
+        }
+    }
+
     /// Describes the producer's failure. If the producer did not fail, describes why the first refused record was
     /// refused. Returns `None` if nothing failed or was refused.
     #[must_use]
@@ -103,6 +114,9 @@ pub struct Producer {
     topics: Topics,
     backoffs: Vec<Backoff>,
     one_by_one: bool,
+    /// The id in the first metadata that had one.
+    cluster_id: Option<String>,
+    next_verify_at: Instant,
 }
 
 impl Producer {
@@ -154,6 +168,8 @@ impl Producer {
             topics: Topics::new(options.partitioner()),
             backoffs: Vec::new(),
             one_by_one: false,
+            cluster_id: None,
+            next_verify_at: Instant::now(),
         })
     }
 
@@ -172,6 +188,7 @@ impl Producer {
     pub async fn refresh_topics(&mut self, timeout: Duration) -> Result<(), Error> {
         let metadata = self.fetch_metadata(timeout).await?;
         self.topics.update(&metadata);
+        self.cluster_id = self.cluster_id.take().or_else(|| cluster::known_id(self.first.handle.client()));
         Ok(())
     }
 
@@ -242,6 +259,7 @@ impl Producer {
         records: Vec<Record<'_>>,
         deadline: Instant,
     ) -> SendOutcome {
+        let count = records.len();
         self.extend_leaderless_backoff(&records).await;
 
         let batch = Batch {
@@ -253,7 +271,14 @@ impl Producer {
             started: Instant::now(),
             deadline,
         };
-        self.send_batch(batch).await
+        if self.check_cluster().await.is_ok() {
+            let outcome = self.send_batch(batch).await;
+            if self.check_cluster().await.is_ok() {
+                return outcome;
+            }
+        }
+        self.damage = Damage::AllClients;
+        SendOutcome::in_other_cluster(count)
     }
 
     /// Closes the producer and discards its unsent records. This takes up to 250 ms and does not block the runtime.

@@ -6,16 +6,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rdkafka::{Message as _, Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaError};
+use rdkafka::{
+    Message as _, Offset, TopicPartitionList,
+    consumer::Consumer as _,
+    error::{KafkaError, RDKafkaErrorCode},
+};
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-pub use crate::end_offsets::Ends;
 use crate::{
     Error, KafkaOptions, Offsets, Received, admin,
     login::Login,
     plain_client::{self, Plain},
 };
+pub use crate::{end_offsets::Ends, record_ends::record_ends};
 
 /// The longest wait for a record in one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -25,6 +29,13 @@ const PEEK_TIMEOUT: Duration = Duration::from_secs(3);
 pub const PEEK_PROBLEM: &str = "the broker is slow, or an open transaction hides the unread records";
 
 const READ_FAILED: &str = "failed to read a partition";
+
+/// Whether a reader also gets the records of open and aborted transactions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    Committed,
+    Uncommitted,
+}
 
 /// Reads every record that `topic` has now, partition by partition in offset order. Returns only committed records, and
 /// waits for open transactions to commit or abort.
@@ -126,17 +137,18 @@ impl RangeReader {
         let read = move || {
             let mut batch = Vec::new();
             let mut bytes = 0;
-            let result = read_ranges(&options, &topic, &ranges, Self::TIMEOUT, |record| {
-                bytes += record.bytes();
-                batch.push(record);
-                if batch.len() < Self::BATCH && bytes < Self::BATCH_BYTES {
-                    return ControlFlow::Continue(());
-                }
-                bytes = 0;
-                sender
-                    .blocking_send(std::mem::take(&mut batch))
-                    .map_or(ControlFlow::Break(()), ControlFlow::Continue)
-            });
+            let result =
+                read_ranges(&options, &topic, &ranges, Isolation::Committed, Self::TIMEOUT, |record| {
+                    bytes += record.bytes();
+                    batch.push(record);
+                    if batch.len() < Self::BATCH && bytes < Self::BATCH_BYTES {
+                        return ControlFlow::Continue(());
+                    }
+                    bytes = 0;
+                    sender
+                        .blocking_send(std::mem::take(&mut batch))
+                        .map_or(ControlFlow::Break(()), ControlFlow::Continue)
+                });
             if !batch.is_empty() {
                 let _reader_may_be_gone = sender.blocking_send(batch);
             }
@@ -165,14 +177,24 @@ pub async fn peek(
     from: &Offsets,
     to: &Offsets,
 ) -> Result<Option<bool>, Error> {
-    let stop_at_first = |found: &mut bool, _| {
-        *found = true;
+    match first_record(options, topic, from, to).await {
+        Err(Error::EndNotReached { .. }) => Ok(None),
+        found => Ok(Some(found?.is_some())),
+    }
+}
+
+/// Returns the record that [`peek`] finds. Fails with [`Error::EndNotReached`] for [`PEEK_PROBLEM`].
+pub async fn first_record(
+    options: &KafkaOptions,
+    topic: &str,
+    from: &Offsets,
+    to: &Offsets,
+) -> Result<Option<Received>, Error> {
+    let stop_at_first = |found: &mut Option<Received>, record| {
+        *found = Some(record);
         ControlFlow::Break(())
     };
-    match fold_ranges(options, topic, from.ranges_to(to, topic), PEEK_TIMEOUT, false, stop_at_first).await {
-        Err(Error::EndNotReached { .. }) => Ok(None),
-        found => found.map(Some),
-    }
+    fold_ranges(options, topic, from.ranges_to(to, topic), PEEK_TIMEOUT, None, stop_at_first).await
 }
 
 /// Calls `visit` for the records in `ranges` until it returns `ControlFlow::Break`. `ranges` has one offset range per
@@ -187,7 +209,9 @@ pub(crate) async fn fold_ranges<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (options, topic) = (options.clone(), topic.to_owned());
     let read = move || {
-        read_ranges(&options, &topic, &ranges, timeout, |record| visit(&mut state, record))?;
+        read_ranges(&options, &topic, &ranges, Isolation::Committed, timeout, |record| {
+            visit(&mut state, record)
+        })?;
         Ok(state)
     };
     tokio::task::spawn_blocking(read).await?
@@ -207,7 +231,8 @@ pub async fn follow(
     shutdown: CancellationToken,
 ) -> Result<JoinHandle<Result<(), Error>>, Error> {
     let ends = admin::offsets(options, topic, timeout).await?;
-    let (consumer, mut login) = assigned_consumer(options, topic, ends.iter().map(|range| Some(range.end)))?;
+    let (consumer, mut login) =
+        assigned_consumer(options, topic, Isolation::Committed, ends.iter().map(|range| Some(range.end)))?;
     Ok(tokio::task::spawn_blocking(move || {
         while !shutdown.is_cancelled() {
             login.update(consumer.client());
@@ -226,11 +251,13 @@ pub async fn follow(
 fn assigned_consumer(
     options: &KafkaOptions,
     topic: &str,
+    isolation: Isolation,
     starts: impl Iterator<Item = Option<i64>>,
 ) -> Result<(Plain, Login), Error> {
     let mut config = options.client("brew-reader");
     config.set("group.id", "brew-reader").set("enable.auto.commit", "false");
-    config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
+    let level = if isolation == Isolation::Committed { "read_committed" } else { "read_uncommitted" };
+    config.set("isolation.level", level).set("fetch.wait.max.ms", "50");
     // If retention deletes the start offset before it is read, continue at the oldest remaining record.
     config.set("auto.offset.reset", "earliest");
     // Keep the prefetch queue small. After a database restart or restore, the services of Brew's example shop use this
@@ -256,10 +283,11 @@ fn assigned_consumer(
 
 /// Calls `visit` for each record in `ranges`, which has one offset range per partition. All partitions are read
 /// together, because reading them one by one would cost `fetch.wait.max.ms` for each partition.
-fn read_ranges(
+pub(crate) fn read_ranges(
     options: &KafkaOptions,
     topic: &str,
     ranges: &[Range<i64>],
+    isolation: Isolation,
     timeout: Duration,
     mut visit: impl FnMut(Received) -> ControlFlow<()>,
 ) -> Result<(), Error> {
@@ -267,7 +295,8 @@ fn read_ranges(
         return Ok(());
     }
     let first_offset_of = |range: &Range<i64>| (!range.is_empty()).then_some(range.start);
-    let (consumer, mut login) = assigned_consumer(options, topic, ranges.iter().map(first_offset_of))?;
+    let (consumer, mut login) =
+        assigned_consumer(options, topic, isolation, ranges.iter().map(first_offset_of))?;
     let partitions = (0_i32..).zip(ranges).filter(|(_, range)| !range.is_empty());
     let mut unfinished: BTreeSet<i32> = partitions.map(|(partition, _)| partition).collect();
     let end = |partition: i32| {
@@ -292,6 +321,9 @@ fn read_ranges(
                 }
             }
             Some(Err(error)) => {
+                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::TopicAuthorizationFailed) {
+                    return Err(Error::Kafka { context: READ_FAILED, source: error });
+                }
                 last_error = Some(error.clone());
                 fail_if_fatal(error)?;
             }

@@ -3,7 +3,7 @@
 use events::{Place, header};
 use rdkafka::{Message, message::BorrowedMessage};
 
-use crate::{Headers, Record, raw_headers};
+use crate::{Headers, Record, layout::Predecessors, raw_headers};
 
 /// A header of a [`Received`] record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,6 +152,13 @@ impl Received {
     #[must_use]
     pub fn redriven_from(&self) -> Option<Place> {
         redrives(&self.headers, &self.topic, self.partition).flatten().next()
+    }
+
+    /// The last `outbox-after` header, if it is valid.
+    #[must_use]
+    pub fn predecessors(&self) -> Option<Predecessors> {
+        let last = self.headers.iter().rfind(|one| one.name == header::AFTER)?;
+        std::str::from_utf8(last.value.as_ref()?).ok()?.parse().ok()
     }
 
     /// The value of the `outbox-id` header, if it is present and an integer.

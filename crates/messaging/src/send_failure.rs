@@ -20,6 +20,14 @@ pub enum SendFailure {
     UnreadableRow,
     UnmappedByBridge,
     UnmappedByConnector,
+    /// A restore has undone a change of the topic's partition count.
+    RestoredLayout,
+    PartitionerConflict,
+    InvalidLayout,
+    /// The topic flows again once a publisher has checked its added partitions.
+    PendingCheck,
+    /// The publisher's brokers belong to another cluster.
+    ForeignCluster,
     /// The broker refuses this record.
     Record(KafkaError),
     /// The record's partition accepts no writes.
@@ -73,6 +81,11 @@ impl SendFailure {
             ("the row cannot be read", Self::UnreadableRow),
             ("the bridge of ", Self::UnmappedByBridge),
             ("the connector cannot map ", Self::UnmappedByConnector),
+            ("the outbox has published with more partitions", Self::RestoredLayout),
+            ("kafka.client.partitioner is ", Self::PartitionerConflict),
+            ("the stored layout is invalid", Self::InvalidLayout),
+            ("the topic's partitions are being checked", Self::PendingCheck),
+            ("the outbox belongs to the Kafka cluster ", Self::ForeignCluster),
             ("refused by the broker", Self::Record(error)),
             ("the partition is not accepting writes", Self::Partition(error)),
             // Only the errors of the whole client quote the topic's name.
@@ -92,6 +105,18 @@ impl SendFailure {
         }
     }
 
+    /// Whether the publisher itself sends nothing to the topic until an operator acts.
+    #[must_use]
+    pub fn stops_layout(self) -> bool {
+        matches!(self, Self::RestoredLayout | Self::PartitionerConflict | Self::InvalidLayout)
+    }
+
+    /// Whether the topic's rows wait until an operator acts, because of the publisher or of the broker.
+    #[must_use]
+    pub fn is_refusal(self) -> bool {
+        self.stops_layout() || self.kafka_error().stops_partition()
+    }
+
     /// Returns a fix that loses no event.
     #[must_use]
     pub fn fix(self) -> &'static str {
@@ -106,6 +131,13 @@ impl SendFailure {
             Self::UnmappedByConnector => {
                 "correct the mapping: change the connector's file and redrive the row"
             }
+            Self::RestoredLayout => {
+                "store the topic's present partition count: see `brewctl outbox repartition --help`"
+            }
+            Self::PartitionerConflict => "remove kafka.client.partitioner, and restart the publishers",
+            Self::InvalidLayout => "undo the change to the topic's row in outbox_topics",
+            Self::PendingCheck => "wait for the check; if it does not end, check the topic's leaders",
+            Self::ForeignCluster => "correct kafka.brokers, or see `brewctl outbox move --dry-run`",
             Self::DeniedTopic | Self::Record(_) | Self::Partition(_) | Self::Client(_) => {
                 self.kafka_error().fix()
             }
@@ -170,11 +202,13 @@ impl KafkaError {
     }
 }
 
-/// Describes the broker's refusal of writes to `topic`. Returns `None` if `reason` means that the topic is only
-/// missing, or that a partition does not respond.
+/// Describes a lasting refusal of writes to `topic`. Returns `None` if `reason` means that the topic is only missing,
+/// or that a partition does not respond.
 #[must_use]
 pub fn refusal(topic: &str, reason: &str) -> Option<String> {
-    match SendFailure::parse(reason).kafka_error() {
+    let failure = SendFailure::parse(reason);
+    match failure.kafka_error() {
+        _ if failure.stops_layout() => Some(format!("topic {topic} is stopped: {reason}")),
         error if error.is_denial() => Some(format!("not authorized to write to {topic}")),
         error => error.stops_partition().then(|| format!("the broker refuses writes to {topic}: {reason}")),
     }
@@ -198,6 +232,31 @@ mod tests {
             (THROTTLED, SendFailure::Client(KafkaError::Throttled)),
         ] {
             assert_eq!(SendFailure::parse(reason), expected, "{reason}");
+        }
+    }
+
+    #[test]
+    fn problems_of_layouts_and_clusters_are_recognised() {
+        use crate::{
+            KafkaOptions, Partitioner,
+            admin::compare_clusters,
+            layout::{InvalidLayout, LayoutProblem},
+        };
+
+        let restored = LayoutProblem::Restored { topic: "a".to_owned(), stored: 6, found: 9 };
+        let conflict = LayoutProblem::PartitionerConflict {
+            configured: Partitioner::Crc32,
+            stored: Partitioner::Murmur2,
+        };
+        let foreign = compare_clusters(&KafkaOptions::new("b:9092"), "old", Some("new")).unwrap_err();
+        for (reason, expected) in [
+            (restored.to_string(), SendFailure::RestoredLayout),
+            (conflict.to_string(), SendFailure::PartitionerConflict),
+            (LayoutProblem::from(InvalidLayout).to_string(), SendFailure::InvalidLayout),
+            (LayoutProblem::PendingCheck.to_string(), SendFailure::PendingCheck),
+            (foreign.to_string(), SendFailure::ForeignCluster),
+        ] {
+            assert_eq!(SendFailure::parse(&reason), expected, "{reason}");
         }
     }
 }

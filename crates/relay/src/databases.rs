@@ -26,7 +26,7 @@ use crate::{
 /// # Errors
 /// Returns an error if the options are invalid or a worker panics. The options are checked before connecting. Returns
 /// [`Error::LateCopies`] if a relay has to stop before it has repaired a compacted topic, and [`Error::NeedsOperator`]
-/// if an outbox cannot be drained.
+/// or [`Error::Undeliverable`] if an outbox cannot be drained.
 pub async fn run(setups: Vec<Setup>, shutdown: CancellationToken) -> Result<Report, Error> {
     let mut databases: Vec<Vec<Setup>> = Vec::new();
     for setup in setups {

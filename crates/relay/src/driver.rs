@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Delivery, Error, Mode, Report, Setup, TurnError, cdc, connector, drift, exactly_once, gauges,
-    late_copies, maintenance, metrics, polling, presence::registered, requeue_scan, seeded_bugs, timers,
-    tracker::Tracker,
+    late_copies, maintenance, metrics, polling, presence::registered, requeue_scan, routing::cluster,
+    seeded_bugs, timers, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -40,7 +40,10 @@ pub(crate) async fn run_outbox(setup: Setup, shutdown: CancellationToken) -> Res
 
     let mut total = tracker.report;
     loop {
-        let report = run_tasks(&setup, &shutdown).await;
+        let report = match setup.mode {
+            Mode::Forever => run_tasks(&setup, &shutdown).await,
+            Mode::UntilDrained => Box::pin(drain(&setup, &shutdown)).await,
+        };
         let may_have_requeued = Box::pin(late_copies::finish(&setup)).await;
         total.add(report?);
         // Only a drain ends without a shutdown. It must also publish the rows that the repair has made pending.
@@ -66,6 +69,24 @@ fn retry_delay(setup: &Setup, tracker: &mut Tracker<'_>, error: outbox::Error) -
     Ok(tracker.failed(&error.into(), false))
 }
 
+/// Like [`run_tasks`], but fails if rows remain that cannot be sent until an operator acts.
+async fn drain(setup: &Setup, shutdown: &CancellationToken) -> Result<Report, Error> {
+    let stop = shutdown.child_token();
+    let mut tasks = Box::pin(run_tasks(setup, &stop));
+    let problem = tokio::select! {
+        report = &mut tasks => match (report?, setup.layouts.stopped_topic()) {
+            (report, None) => return Ok(report),
+            (_, Some(problem)) => problem,
+        },
+        problem = cluster::until_foreign(setup) => {
+            stop.cancel();
+            tasks.await?;
+            problem
+        }
+    };
+    Err(Error::Undeliverable(setup.source.name.clone(), problem))
+}
+
 /// Runs the publish mode and the outbox's background tasks, until the publish mode ends.
 async fn run_tasks(setup: &Setup, shutdown: &CancellationToken) -> Result<Report, Error> {
     let is_forever = setup.mode == Mode::Forever;
@@ -88,6 +109,7 @@ async fn run_tasks(setup: &Setup, shutdown: &CancellationToken) -> Result<Report
     tokio::select! {
         report = publish => report,
         never = late_copies::repair(setup) => match never {},
+        never = cluster::watch(setup), if is_forever => match never {},
         never = gauges::record_status(setup), if is_forever => match never {},
         never = timers::run(setup), if is_forever => match never {},
         never = drift::watch(setup), if is_forever => match never {},

@@ -10,6 +10,10 @@ pub enum Error {
     /// or its stream has stopped. A relay that runs until shutdown waits instead.
     #[error("sources.{0}: {1}")]
     NeedsOperator(String, outbox::Error),
+    /// The named source cannot be drained, because its brokers belong to another cluster, or because one of its topics
+    /// is stopped. A relay that runs until shutdown waits instead.
+    #[error("sources.{0}: {1}")]
+    Undeliverable(String, String),
     /// The relay of the named source may have sent old events after newer ones. It stopped, and could neither repair
     /// their keys in time nor leave that to another replica.
     #[error("sources.{0}: a key of a compacted topic may end on an old event: run `brewctl outbox verify`")]

@@ -34,10 +34,10 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 
 /// Updates the gauges periodically.
 ///
-/// Reports the relay as not ready while the broker refuses writes to a topic. The relay is also not ready if a row that
-/// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the
-/// outbox is locked, the gauges keep their last values. The relay is not ready once they are stale, because no alert on
-/// them could fire.
+/// Reports the relay as not ready while a topic is stopped, or the broker refuses writes to it. The relay is also not
+/// ready if a row that the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is
+/// unreachable or the outbox is locked, the gauges keep their last values. The relay is not ready once they are stale,
+/// because no alert on them could fire.
 pub(crate) async fn record_status(setup: &Setup) -> Infallible {
     let (next_update, due) = watch::channel(Instant::now());
     tokio::select! {
@@ -80,7 +80,7 @@ async fn update_gauges(setup: &Setup, next_update: &watch::Sender<Instant>) -> I
                 }
                 Err(error) => health.not_ready(&schema_part, telemetry::chain(&error)),
             }
-            let is_refusal = |reason: &str| SendFailure::parse(reason).kafka_error().stops_partition();
+            let is_refusal = |reason: &str| SendFailure::parse(reason).is_refusal();
             let waiting = waiting_topics(client, is_refusal).await?;
             let refusals: Vec<_> =
                 waiting.iter().filter_map(|one| refusal(&one.topic, &one.reason)).collect();
@@ -145,6 +145,7 @@ async fn check_stream(setup: &Setup, client: &tokio_postgres::Client) -> Result<
 /// metric series cannot be removed, so the gauges are set to 0, which resolves their alerts.
 pub(crate) fn clear(setup: &Setup) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
+    setup.health.forget(&crate::routing::cluster::health_part(setup));
     record(setup, Default::default());
     crate::drift::record(setup, &crate::drift::Found::default());
     crate::timers::clear(setup);

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     Delivery, Error, Setup, TurnError,
+    routing::distinct,
     suspects::{SuspectRows, Suspects},
 };
 
@@ -51,8 +52,7 @@ impl Unconfirmed {
         // Kafka fences an exactly-once publisher, and connector mode has no rows of the newest events.
         let repairs_keys = setup.connector.is_none() && setup.source.delivery == Delivery::AtLeastOnce;
         let rows = if repairs_keys { rows } else { &[] };
-        let mut topics = BTreeSet::<&str>::new();
-        topics.extend(rows.iter().map(|row| row.topic));
+        let topics = distinct(rows.iter().map(|row| row.topic));
         Self {
             ids: rows.iter().map(|row| row.id).collect(),
             topics: topics.into_iter().map(str::to_owned).collect(),

@@ -3,6 +3,7 @@
 //! Start reading at `publish/mod.rs`, which has the loop: lock shards, fetch, produce, mark, commit. Three independent
 //! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run`] picks one of them.
 //! `connector/` streams a Debezium connector's tables, and uses the loop for the events that it cannot send at once.
+//! `routing/` chooses the partitions for all of them, by the layouts that the outbox has stored.
 //! `shared/` lets idle outboxes sleep, and lets the outboxes of one database share their connections.
 
 pub mod connector;
@@ -20,13 +21,13 @@ mod metrics;
 mod notify_listener;
 mod options;
 mod overdue;
-mod partition_counts;
 mod polling;
 mod presence;
 mod publish;
 mod records;
 mod report;
 mod requeue_scan;
+mod routing;
 mod seeded_bugs;
 mod setup;
 mod shared;
@@ -42,7 +43,6 @@ mod worker;
 pub use databases::run;
 pub use error::Error;
 pub use options::Options;
-pub use partition_counts::probe_kafka;
 pub use records::RecordFormat;
 pub use report::Report;
 pub use setup::{Mode, Setup};

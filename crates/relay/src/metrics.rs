@@ -158,6 +158,7 @@ pub(crate) fn failed(source: &str, error: &TurnError) {
     let reason = match error {
         TurnError::Outbox(_) => "outbox",
         TurnError::Kafka(messaging::Error::PartitionCount { .. }) => "topic",
+        TurnError::Kafka(messaging::Error::ForeignCluster { .. }) => "cluster",
         TurnError::Kafka(_) => "broker_away",
         TurnError::Progress { .. } => "progress",
         TurnError::Send { failure, .. } => reason(failure),
@@ -184,6 +185,7 @@ fn unsent_reason(position: usize, rows: &[PendingRow<'_>], outcome: &SendOutcome
         (Some(RefusedReason::Rejected(_)), _) => "rejected",
         (Some(RefusedReason::PartitionAway(NOT_AUTHORIZED)), _) => "unauthorized",
         (Some(RefusedReason::PartitionAway(_)), _) => "partition_away",
+        (Some(RefusedReason::Layout(_)), _) => "layout",
         (Some(RefusedReason::QueueFull), _) => "queue_full",
         (None, Some(failure)) if !is_about_one_topic(failure) || outcome.refused.iter().any(is_own_topic) => {
             reason(failure)
@@ -207,5 +209,6 @@ fn reason(failure: &ProducerFailure) -> &'static str {
         ProducerFailure::Unauthorized(_) => "unauthorized",
         ProducerFailure::Fatal(_) => "fatal",
         ProducerFailure::PartitionsChanged => "partitions_changed",
+        ProducerFailure::ClusterChanged => "cluster",
     }
 }

@@ -12,7 +12,7 @@ const BINARY_CONTENT_TYPE: &str = "outbox-binary-content-type";
 
 /// The relay ignores these names in a row's `headers` column, because an event's identity comes only from the row's
 /// columns.
-const RESERVED: [&str; 7] = [
+const RESERVED: [&str; 8] = [
     BINARY_CONTENT_TYPE,
     header::OUTBOX_ID,
     header::AGGREGATE_ID,
@@ -20,6 +20,7 @@ const RESERVED: [&str; 7] = [
     header::EVENT_ID,
     header::EVENT_TYPE,
     header::CONTENT_TYPE,
+    header::AFTER,
 ];
 
 /// The headers that a relay writes.

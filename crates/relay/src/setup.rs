@@ -14,6 +14,7 @@ use tokio_postgres::Client;
 use crate::{
     Observer, Options, Source, UpkeepOptions,
     connector::Connector,
+    routing::{Layouts, cluster::LatestVerdict},
     shared::{Database, schema_of},
     state_log::StateLog,
     suspects::Suspects,
@@ -63,6 +64,8 @@ pub struct Setup {
     pub(crate) unannounced_rows: Arc<AtomicI64>,
     /// The latest problem with Kafka that concerns no single row. The relay stores it for `doctor`.
     pub(crate) kafka_problem: watch::Sender<String>,
+    pub(crate) cluster: LatestVerdict,
+    pub(crate) layouts: Arc<Layouts>,
     pub(crate) suspects: Suspects,
     pub(crate) log: Arc<StateLog>,
 }
@@ -89,6 +92,8 @@ impl Setup {
             moment: fastrand::f64(),
             unannounced_rows: Arc::default(),
             kafka_problem: watch::Sender::default(),
+            cluster: LatestVerdict::default(),
+            layouts: Arc::default(),
             suspects: Suspects::default(),
             log: Arc::new(StateLog::new(&source.name)),
             source,

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use messaging::send_failure::KafkaError;
+use messaging::send_failure::SendFailure;
 
 use crate::{Report, Setup, Turn, TurnError, metrics};
 
@@ -80,7 +80,7 @@ impl<'a> Tracker<'a> {
         let mut fix = None;
         if let TurnError::Kafka(cause) = error {
             let cause = telemetry::chain(cause);
-            fix = Some(KafkaError::parse(&cause).fix());
+            fix = Some(SendFailure::parse(&cause).fix());
             self.setup.kafka_problem.send_replace(cause);
         }
 
@@ -88,8 +88,12 @@ impl<'a> Tracker<'a> {
         self.has_failed = true;
         metrics::failed(&self.setup.source.name, error);
         self.setup.log.failed("relay iteration failed; retrying", &text, fix);
-        let lane_part =
-            self.lane_part.clone().filter(|_| matches!(error, TurnError::Kafka(_) | TurnError::Send { .. }));
+        let is_of_lane = match error {
+            // `routing::cluster` has its own part, which ends with a `move` whoever owns the lane by then.
+            TurnError::Kafka(messaging::Error::ForeignCluster { .. }) => false,
+            other => matches!(other, TurnError::Kafka(_) | TurnError::Send { .. }),
+        };
+        let lane_part = self.lane_part.clone().filter(|_| is_of_lane);
         self.lane_doubted_until = Some(Instant::now() + TAKEOVER_TRIAL);
         self.setup.health.not_ready(lane_part.unwrap_or_else(|| self.setup.health_part()), text);
         wait

@@ -48,7 +48,7 @@ pub enum TurnError {
     /// published.
     #[error("outbox operation failed")]
     Outbox(#[from] outbox::Error),
-    /// Kafka is unreachable, or a topic's partition count differs from the declared one.
+    /// Kafka is unreachable, or is another cluster than the outbox's.
     #[error("the Kafka producer is unavailable")]
     Kafka(#[from] messaging::Error),
     /// In exactly-once delivery, a progress record cannot be parsed. Such a record lists the events that a Kafka

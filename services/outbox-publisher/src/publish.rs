@@ -84,7 +84,7 @@ async fn await_broker(
     health: Health,
     shutdown: CancellationToken,
 ) -> Result<(), relay::Error> {
-    while let Err(error) = relay::probe_kafka(&kafka, timeout).await {
+    while let Err(error) = messaging::admin::cluster_id(&kafka, timeout).await {
         health.not_ready(BROKER_CHECK, error.to_string());
         tokio::select! {
             () = tokio::time::sleep(BROKER_RETRY_INTERVAL) => {}

@@ -17,6 +17,9 @@ pub const CREATED_AT: &str = "outbox-created-at";
 /// Present on a record whose value is null. It distinguishes a tombstone from an empty value. A dead letter keeps this
 /// header.
 pub const TOMBSTONE: &str = "outbox-tombstone";
+/// Present on a record whose key has moved to another partition. It names the partitions and offsets at which the key's
+/// earlier records end. If a record has several, the last one counts.
+pub const AFTER: &str = "outbox-after";
 /// The payload's content type: [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
 /// The event's id in an application's own outbox table. Debezium's outbox router sets this header. Brew can also set

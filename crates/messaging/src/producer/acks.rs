@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use rdkafka::{
@@ -49,6 +52,7 @@ impl Ack {
 pub(super) struct Acks {
     batch: Arc<Mutex<Batch>>,
     throttle: Arc<Mutex<Throttle>>,
+    has_lost_connection: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -118,6 +122,11 @@ impl Acks {
         self.batch().refused_connection.take()
     }
 
+    /// Whether a client has lost a connection since the last call.
+    pub(super) fn take_lost_connection(&self) -> bool {
+        self.has_lost_connection.swap(false, Relaxed)
+    }
+
     pub(super) fn snapshot(&self) -> Vec<Option<Ack>> {
         self.batch().acks.clone()
     }
@@ -170,6 +179,11 @@ impl ClientContext for Acks {
 
     fn error(&self, error: KafkaError, reason: &str) {
         self.batch().event_count += 1;
+        if let Some(RDKafkaErrorCode::BrokerTransportFailure | RDKafkaErrorCode::AllBrokersDown) =
+            error.rdkafka_error_code()
+        {
+            self.has_lost_connection.store(true, Relaxed);
+        }
         if let Some(refusal) = crate::Error::refused_connection(&error) {
             self.batch().refused_connection = Some(refusal);
         }

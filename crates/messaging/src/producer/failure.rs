@@ -4,6 +4,8 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
+use crate::layout::LayoutProblem;
+
 /// The reason why one record was refused, by either the producer or the broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
@@ -26,6 +28,9 @@ pub enum RefusedReason {
     /// The record is valid, but librdkafka's queue is full, or the broker is too slow for the whole batch.
     #[error("the producer's queue is full")]
     QueueFull,
+    /// The record is valid, but the caller cannot choose its partition.
+    #[error(transparent)]
+    Layout(LayoutProblem),
 }
 
 /// A failure of the producer as a whole. The caller must close the producer and create a new one.
@@ -57,6 +62,9 @@ pub enum ProducerFailure {
     /// A record was written to an unexpected partition, which means that the topic's partition count has changed.
     #[error("a topic's partition count has changed")]
     PartitionsChanged,
+    /// The brokers' addresses now lead to another cluster.
+    #[error("the brokers report another cluster id than before")]
+    ClusterChanged,
 }
 
 pub(super) fn from_delivery_error(error: &KafkaError) -> ProducerFailure {

@@ -86,6 +86,7 @@ impl Producer {
 
     async fn send_phase(&mut self, batch: &mut Batch<'_>, phase: &Phase<'_>) -> Result<(), ProducerFailure> {
         let Phase { kind, clients, selection } = phase;
+        self.announce_added_partitions(phase).await;
         let mut responses = Responses::none_yet();
         let ack_timeout = (*kind != Kind::Warm).then(|| self.ack_timeout(batch, phase));
 
@@ -313,6 +314,7 @@ impl Producer {
         for &Candidate { position, target, .. } in &phase.selection.chosen {
             let Some(ack) = batch.acks[position] else { continue };
             if usize::try_from(ack.partition) == Ok(target.partition.number) {
+                self.topics.record_offset(target.partition, ack.offset);
                 self.topics.record_ack(target.partition, phase.client_of(target).id, brokers[position], now);
             } else {
                 result = result.and(Err(ProducerFailure::PartitionsChanged));

@@ -9,7 +9,7 @@ use rdkafka::metadata::Metadata;
 use tokio::time::Instant;
 
 use super::{acks::BrokerId, assignment::Assignment, client::ClientId, pool::Demand};
-use crate::{Partitioner, Record, TopicPartition};
+use crate::{Partitioner, Record, TopicPartition, admin::TopicDescription};
 
 /// The producer sends its first record to a partition alone, and waits for the ack. It does so again if it has had no
 /// ack from the partition for this long. The reason is that the broker forgets an idle producer after
@@ -54,6 +54,11 @@ struct Topic {
     name: String,
     exists: bool,
     partitions: Vec<Partition>,
+    /// Every client knows at least this many partitions.
+    lowest_count: Option<usize>,
+    description: Option<TopicDescription>,
+    /// Whether the topic may have been recreated since `description`.
+    is_doubted: bool,
 }
 
 #[derive(Clone, Default)]
@@ -64,6 +69,7 @@ struct Partition {
     /// An index into the producer's clients.
     client: Option<usize>,
     last_ack: Option<LastAck>,
+    last_offset: Option<i64>,
 }
 
 impl Partition {
@@ -104,6 +110,8 @@ impl Topics {
             let topic = &mut self.topics[index];
             topic.exists = !found.partitions().is_empty();
             topic.partitions.resize(found.partitions().len(), Partition::default());
+            let count = topic.partitions.len();
+            topic.lowest_count = Some(topic.lowest_count.map_or(count, |lowest| lowest.min(count)));
 
             for listed in found.partitions() {
                 let Some(known) = topic.partitions.get_mut(listed.id() as usize) else { continue };
@@ -116,6 +124,45 @@ impl Topics {
 
     pub(super) fn partitions(&self, name: &str) -> Option<usize> {
         self.index_of(name).map(|index| self.topics[index].partitions.len())
+    }
+
+    /// Whether the partition is newer than the metadata that a client may have.
+    pub(super) fn is_added(&self, partition: PartitionId) -> bool {
+        self.topics[partition.topic].lowest_count.is_some_and(|lowest| partition.number >= lowest)
+    }
+
+    pub(super) fn description(&self, name: &str) -> Option<TopicDescription> {
+        self.topics[self.index_of(name)?].description
+    }
+
+    /// `None` means that the topic is missing.
+    pub(super) fn set_description(&mut self, name: &str, found: Option<TopicDescription>) {
+        let Some(index) = self.index_of(name) else { return };
+        let topic = &mut self.topics[index];
+        if let (Some(new), Some(old)) = (found, topic.description)
+            && new.replaces(old.id, old.partitions)
+        {
+            // The new partitions accept any first sequence number, so they must be cold.
+            topic.partitions.iter_mut().for_each(|partition| partition.last_ack = None);
+        }
+        topic.exists = found.is_some();
+        topic.is_doubted = found.is_none();
+        topic.description = found.or(topic.description);
+    }
+
+    pub(super) fn is_doubted(&self, name: &str) -> bool {
+        self.index_of(name).is_some_and(|index| self.topics[index].is_doubted)
+    }
+
+    pub(super) fn doubt_all(&mut self) {
+        self.topics.iter_mut().for_each(|topic| topic.is_doubted = true);
+    }
+
+    /// Only an offset above an earlier one suggests that the partition is still the same.
+    pub(super) fn record_offset(&mut self, partition: PartitionId, offset: i64) {
+        let topic = &mut self.topics[partition.topic];
+        let previous = topic.partitions[partition.number].last_offset.replace(offset);
+        topic.is_doubted |= previous.is_none_or(|previous| offset <= previous);
     }
 
     pub(super) fn name(&self, partition: PartitionId) -> &str {
@@ -254,7 +301,7 @@ mod tests {
         let unused = Partition { leader: 4, ..Partition::default() };
         let partitions = vec![acked(1, 60), acked(1, 60), acked(2, 45), acked(3, 0), unused];
         let topics = Topics {
-            topics: vec![Topic { name: "orders".to_owned(), exists: true, partitions }],
+            topics: vec![Topic { name: "orders".to_owned(), exists: true, partitions, ..Topic::default() }],
             ..Topics::default()
         };
 

@@ -232,3 +232,30 @@ async fn pool_reaches_its_size_after_one_failed_probe() {
     // After a refusal, the pool would not grow for a minute.
     tokio::time::timeout(TIMEOUT, cluster.connect_pool(4)).await.unwrap();
 }
+
+/// The mock cluster cannot add partitions. A linger makes the real broker's requests slow enough for a pool.
+#[tokio::test]
+async fn every_client_of_a_pool_learns_of_added_partitions() {
+    let mut options = testkit::kafka();
+    options.client.insert("linger_ms".to_owned(), "20".into());
+    let topic = testkit::topic(&options, None).await;
+    let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
+    let send_to_all = async |producer: &mut Producer, partitions| {
+        let record =
+            |number| Record { partition: Some(number), ..Record::new(&topic, b"", b"-", Headers::default()) };
+        let outcome = producer.send((0..partitions).map(record).collect(), Instant::now() + TIMEOUT).await;
+        assert_eq!(outcome.why(), None);
+        assert!(outcome.acks.iter().flatten().map(|ack| ack.partition as usize).eq(0..partitions));
+    };
+    until("a pool", async || {
+        let has_pool = producer.client_count().await > 1;
+        send_to_all(&mut producer, 6).await;
+        has_pool.then_some(())
+    })
+    .await;
+
+    messaging::admin::add_partitions(&options, &topic, 12).await.unwrap();
+    producer.describe_topics(&[&topic], TIMEOUT).await.unwrap();
+    send_to_all(&mut producer, 12).await;
+    producer.retire().await;
+}

@@ -9,6 +9,11 @@ use crate::{
     lane::{LANES, LOCK_KEY},
 };
 
+/// Returns the outbox's name, which new rows carry in their `outbox-source` header.
+pub async fn source_name(client: &Client) -> Result<String, Error> {
+    Ok(client.query_typed_one("select outbox_source_name()", &[]).await?.try_get(0)?)
+}
+
 /// Renames the outbox, and returns its previous name. New rows carry the new name in their `outbox-source` header.
 /// Existing rows keep the old name, because the name is part of an event's identity. With exactly-once delivery, the
 /// rename also changes the Kafka transactional ids and the name of the progress topic. That topic records which rows
@@ -19,7 +24,7 @@ use crate::{
 /// After an error, nothing has changed.
 pub async fn rename(client: &mut Client, name: &str, decider: Decider<'_>) -> Result<String, Error> {
     let tx = database::session::begin(client).await?;
-    let previous: String = tx.query_one("select outbox_source_name()", &[]).await?.try_get(0)?;
+    let previous = source_name(tx.client()).await?;
     if previous == name {
         return Ok(previous);
     }

@@ -28,6 +28,7 @@ use messaging::producer::{Avoided, Producer};
 use outbox::{
     PendingRow, Session,
     cdc::{Change, Changes, Leader, Mark, Marks, StartedStream, StreamStart},
+    kafka::Stamp,
     wal::WalBatch,
 };
 use tokio::time::Instant;
@@ -38,9 +39,9 @@ use crate::{
     gauges::StreamGauges,
     late_copies::Unconfirmed,
     metrics::BatchMetrics,
-    partition_counts,
     publish::{self, Worker, refresh_unknown_topics},
     records::Decoded,
+    routing::{Routes, distinct},
     tracker::Tracker,
 };
 pub(crate) use handover::effective_mode;
@@ -247,7 +248,6 @@ impl Stream<'_> {
         let Setup { kafka, options, .. } = self.setup;
         let mut producer =
             Producer::connect(kafka, &self.setup.client_id(), options.connect_timeout()).await?;
-        partition_counts::check(kafka, |topic| producer.partitions(topic))?;
         producer.avoid(self.avoided.clone());
         let StartedStream { changes, swept, epochs } = started;
         let received_lsn = changes.confirmed();
@@ -328,14 +328,17 @@ impl Stream<'_> {
             let settled = leader.settled(&rows).await?;
             rows.retain(|row| !settled.contains(&row.id));
         }
+        let mut stamp = None;
         if !rows.is_empty() {
-            let (changed, invisible) =
-                tokio::try_join!(leader.publication_changed(), await_visible(leader, &rows))?;
+            let (changed, found, invisible) =
+                tokio::try_join!(leader.publication_changed(), leader.stamp(), await_visible(leader, &rows))?;
+            stamp = found;
             state.last_batch.confirm();
             if changed {
                 return Ok(false);
             }
-            let waiting = rows.iter().filter(|row| invisible.contains(&row.id));
+            // The outbox has no stamp while a cut is being made.
+            let waiting = rows.iter().filter(|row| stamp.is_none() || invisible.contains(&row.id));
             state.skipped_aggregates.extend(waiting.map(|row| row.aggregate_id().to_owned()));
         }
         if !state.skipped_aggregates.is_empty() {
@@ -346,8 +349,8 @@ impl Stream<'_> {
             state.received_lsn = upto;
             state.committed_at = committed_at.or(state.committed_at);
         }
-        if !rows.is_empty() {
-            self.send(state, &rows).await?;
+        if let Some(stamp) = stamp.filter(|_| !rows.is_empty()) {
+            self.send(leader, state, &stamp, &rows).await?;
         }
         // Do not advance the replication slot while `unswept` lists rows that were read from the WAL but not sent. That
         // list exists only in memory, so a replica that resumed from a later LSN would miss those rows.
@@ -362,19 +365,27 @@ impl Stream<'_> {
         Ok(true)
     }
 
-    async fn send(&mut self, state: &mut StreamState, changes: &[Change]) -> Result<(), TurnError> {
-        let Setup { options, kafka, .. } = self.setup;
-        partition_counts::check(kafka, |topic| state.producer.partitions(topic))?;
+    async fn send(
+        &mut self,
+        leader: &Leader,
+        state: &mut StreamState,
+        stamp: &Stamp,
+        changes: &[Change],
+    ) -> Result<(), TurnError> {
+        let Setup { options, .. } = self.setup;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
+        let topics = distinct(rows.iter().map(|row| row.topic));
+        let routes = Routes::find(self.setup, stamp, &mut state.producer, topics).await?;
         let decoded = Decoded::new(&rows);
         state.last_batch = Unconfirmed::new(self.setup, &rows);
         fail::fail_point!("relay-streamed");
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let started = SystemTime::now();
         let StreamState { producer, changes: stream, .. } = state;
+        let send = routes.send_streamed(producer, decoded.records(options.format), deadline, leader.stamp());
         // Keep reading the WAL during the send. This makes the next batch larger, and larger batches cost less per row.
         let outcome = tokio::select! {
-            outcome = producer.send(decoded.records(options.format), deadline) => outcome,
+            outcome = send => outcome?,
             never = stream.gather(options.batch_size) => match never {},
         };
         refresh_unknown_topics(producer, &outcome, &mut state.topics_refreshed_at, options.connect_timeout())

@@ -6,14 +6,15 @@ use std::{
 };
 
 use messaging::producer::{Avoided, Producer, RefusedReason};
+use outbox::{connector::Leader, kafka::Stamp};
 use tokio::time::Instant;
 
 use super::event::Event;
 use crate::{
     Report, Setup, TurnError,
     metrics::{self, BatchMetrics},
-    partition_counts,
     publish::{refresh_unknown_topics, report_acks},
+    routing::{Routes, distinct},
 };
 
 pub(super) struct Sender<'a> {
@@ -45,8 +46,14 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends the events that are mapped, and whose aggregates are not `blocked`. Returns for each event whether Kafka
-    /// has acknowledged it.
-    pub(super) async fn send(&mut self, events: &[Event], mut blocked: HashSet<String>) -> Vec<bool> {
+    /// has acknowledged it. `stamp` must have been read after the events.
+    pub(super) async fn send(
+        &mut self,
+        events: &[Event],
+        mut blocked: HashSet<String>,
+        stamp: &Stamp,
+        leader: &Leader,
+    ) -> Result<Vec<bool>, outbox::Error> {
         let mut is_acked = vec![false; events.len()];
         let mut positions = Vec::with_capacity(events.len());
         let mut records = Vec::with_capacity(events.len());
@@ -60,14 +67,23 @@ impl<'a> Sender<'a> {
             }
         }
         if records.is_empty() {
-            return is_acked;
+            return Ok(is_acked);
         }
-        let Some(mut producer) = self.take_producer().await else { return is_acked };
+        let Some(mut producer) = self.take_producer().await else { return Ok(is_acked) };
+        let topics = distinct(records.iter().map(|record| record.topic));
+        let routes = match Routes::find(self.setup, stamp, &mut producer, topics).await {
+            Ok(routes) => routes,
+            Err(error) => {
+                self.pause_after(&error);
+                producer.retire().await;
+                return Ok(is_acked);
+            }
+        };
 
         let options = &self.setup.options;
         let started = SystemTime::now();
-        let outcome =
-            producer.send(records, Instant::now() + Duration::from_millis(options.send_deadline_ms)).await;
+        let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
+        let outcome = routes.send_streamed(&mut producer, records, deadline, leader.stamp()).await?;
         let rows: Vec<_> = positions.iter().map(|position| events[*position].as_row()).collect();
         let acked = report_acks(self.setup, &producer, &rows, &outcome);
         acked.iter().for_each(|sent| is_acked[positions[*sent]] = true);
@@ -85,7 +101,7 @@ impl<'a> Sender<'a> {
             refresh_unknown_topics(&mut producer, &outcome, &mut self.topics_refreshed_at, timeout).await;
             self.producer = Some(producer);
         }
-        is_acked
+        Ok(is_acked)
     }
 
     /// Whether Kafka accepts events, but throttles them or takes too long for a whole batch.
@@ -94,32 +110,20 @@ impl<'a> Sender<'a> {
     }
 
     async fn take_producer(&mut self) -> Option<Producer> {
-        let kept = self.producer.take();
-        if kept.is_none() && Instant::now() < self.next_connect_at {
-            return None;
+        if self.producer.is_some() || Instant::now() < self.next_connect_at {
+            return self.producer.take();
         }
 
         let Setup { kafka, options, .. } = self.setup;
-        let connect = async {
-            let producer = match kept {
-                Some(producer) => producer,
-                None => {
-                    let client_id = self.setup.client_id();
-                    let mut new = Producer::connect(kafka, &client_id, options.connect_timeout()).await?;
-                    new.avoid(self.avoided.clone());
-                    new
-                }
-            };
-            // A kept producer may have fetched the metadata again.
-            partition_counts::check(kafka, |topic| producer.partitions(topic))?;
-            Ok(producer)
-        };
-        let connected: Result<Producer, TurnError> = connect.await;
-        if let Err(error) = &connected {
-            self.failed(error);
-            self.next_connect_at = Instant::now() + options.connect_timeout();
-        }
-        connected.ok()
+        let connected = Producer::connect(kafka, &self.setup.client_id(), options.connect_timeout()).await;
+        let mut producer = connected.map_err(|error| self.pause_after(&error.into())).ok()?;
+        producer.avoid(self.avoided.clone());
+        Some(producer)
+    }
+
+    fn pause_after(&mut self, error: &TurnError) {
+        self.failed(error);
+        self.next_connect_at = Instant::now() + self.setup.options.connect_timeout();
     }
 
     fn failed(&mut self, error: &TurnError) {

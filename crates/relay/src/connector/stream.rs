@@ -6,6 +6,7 @@ use outbox::{
     Error,
     cdc::SlotState,
     connector::{Checkpoint, Inserted, Leader, Progress, Reader, SpillRow, UNKNOWN_KEY, Unsent, Visibility},
+    kafka::Stamp,
     wal::WalBatch,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -158,8 +159,10 @@ impl<'a> Stream<'a> {
         let mut unsent = Vec::new();
         if let Some(last) = rows.last() {
             self.linger_until = Instant::now() + MAX_LINGER.min(LINGER_PER_ROW * rows.len() as u32);
-            let Some(Visibility { is_paused, .. }) = self.await_visible(&rows).await? else { return Ok(()) };
-            unsent = self.publish(&rows, is_paused, sender).await?;
+            let Some(Visibility { is_paused, stamp, .. }) = self.await_visible(&rows).await? else {
+                return Ok(());
+            };
+            unsent = self.publish(&rows, stamp.filter(|_| !is_paused), sender).await?;
             self.progress.last_event = last.position();
         }
 
@@ -197,18 +200,18 @@ impl<'a> Stream<'a> {
         Ok(None)
     }
 
-    /// Maps and sends `rows`, and returns the events to spill.
+    /// Maps and sends `rows`, and returns the events to spill. `stamp` is `None` while the outbox is paused.
     async fn publish(
         &mut self,
         rows: &[Inserted],
-        is_paused: bool,
+        stamp: Option<Stamp>,
         sender: &mut Sender<'_>,
     ) -> Result<Vec<SpillRow>, Error> {
         let mut sources = self.leader.decode(rows).await?;
         let mut events: Vec<Event> = sources.iter().map(|row| self.router.route(row)).collect();
 
         let may_wait =
-            !is_paused && sources.first().is_some_and(|row| row.position.commit_lsn >= self.spill_until);
+            stamp.is_some() && sources.first().is_some_and(|row| row.position.commit_lsn >= self.spill_until);
         let Unsent { next_sendable, mut blocked, has_unknown_key } =
             self.await_spill(&events, may_wait).await?;
         for event in
@@ -220,11 +223,11 @@ impl<'a> Stream<'a> {
             blocked.insert(UNKNOWN_KEY.to_owned());
         }
 
-        let mut may_send = !is_paused && next_sendable.is_none();
-        while may_send {
+        let mut may_send = next_sendable.is_none();
+        while may_send && let Some(stamp) = &stamp {
             let is_acked = tokio::select! {
                 biased;
-                is_acked = sender.send(&events, blocked.clone()) => is_acked,
+                is_acked = sender.send(&events, blocked.clone(), stamp, &self.leader) => is_acked?,
                 never = self.reader.gather(self.setup.options.batch_size) => match never {},
             };
             remove_acked(&mut events, &is_acked);

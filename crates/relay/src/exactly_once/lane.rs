@@ -6,16 +6,17 @@ use std::time::Duration;
 use events::topic::{self, PROGRESS_PARTITIONS};
 use messaging::{
     Error as KafkaError, Headers, KafkaOptions, Partitioner, Record,
+    admin::cluster_id,
     producer::{Producer, ProducerFailure, RefusedReason, SendOutcome},
     reader::{PartitionChunk, read_from},
 };
 use outbox::{
-    Session,
+    Claim, Session,
     lane::{CaughtUp, LANES, Progress},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::{Setup, TurnError, metrics};
+use crate::{Setup, TurnError, metrics, routing::cluster};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
@@ -41,12 +42,19 @@ impl Lane {
     pub(crate) async fn open(&mut self, session: &mut Session, setup: &Setup) -> Result<Producer, TurnError> {
         let Setup { kafka, options, .. } = setup;
         let timeout = options.connect_timeout();
+        // Another cluster has no progress records of this outbox, and its producers must not be fenced.
+        cluster::bind(setup, cluster_id(kafka, timeout).await?.as_deref()).await?;
+
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);
         let id = format!("brew-relay-{source}-{}", self.number);
         let timeouts = (timeout, options.transaction_timeout());
         let producer = Producer::connect_transactional(kafka, &setup.client_id(), &id, timeouts).await?;
-        match self.catch_up(session, &producer, kafka, offset, timeout).await {
+        let caught_up = async {
+            cluster::bind(setup, producer.cluster_id()).await?;
+            self.catch_up(session, &producer, kafka, offset, timeout).await
+        };
+        match caught_up.await {
             Ok(CaughtUp { marked, foreign, .. }) => {
                 let lane = self.number;
                 if marked > 0 {
@@ -116,6 +124,7 @@ impl Lane {
     pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,
+        claim: &Claim<'_>,
         sent: Option<Progress>,
         outcome: &mut SendOutcome,
         deadline: Instant,
@@ -128,7 +137,7 @@ impl Lane {
             }
             (Some(failure), _) => Err(failure.clone()),
             (None, None) => producer.abort(time_left(deadline)).await.map(|()| None).map_err(transient),
-            (None, Some(sent)) => self.commit(producer, &sent, deadline).await.map(Some),
+            (None, Some(sent)) => self.commit(producer, claim, &sent, deadline).await.map(Some),
         };
         match committed {
             Ok(offset) => offset,
@@ -143,6 +152,7 @@ impl Lane {
     async fn commit(
         &self,
         producer: &mut Producer,
+        claim: &Claim<'_>,
         sent: &Progress,
         deadline: Instant,
     ) -> Result<i64, ProducerFailure> {
@@ -150,7 +160,13 @@ impl Lane {
         let value =
             serde_json::to_vec(sent).map_err(|error| ProducerFailure::Transient(error.to_string()))?;
         let record = Record::new(&self.topic, key.as_bytes(), &value, Headers::default());
-        let outcome = producer.send(vec![record], deadline).await;
+        // A cut waits for the claim. Records that were acknowledged after its end could lie above the cut, and the
+        // progress record would still get their rows marked.
+        let is_alive = timeout(time_left(deadline), claim.check_alive());
+        let (outcome, is_alive) = tokio::join!(producer.send(vec![record], deadline), is_alive);
+        if !matches!(is_alive, Ok(Ok(()))) {
+            return Err(ProducerFailure::Transient("the claim was lost before the commit".to_owned()));
+        }
         let (Some(Some(ack)), None) = (outcome.acks.first(), &outcome.failure) else {
             return Err(progress_failure(sent, &outcome));
         };

@@ -90,7 +90,7 @@ impl Strategy for ExactlyOnce {
         let acknowledged: Vec<usize> =
             (0..outcome.acks.len()).filter(|position| outcome.acks[*position].is_some()).collect();
         let sent = claim.progress(&acknowledged)?;
-        if let Some(offset) = self.lane.end_transaction(producer, sent, &mut outcome, deadline).await {
+        if let Some(offset) = self.lane.end_transaction(producer, claim, sent, &mut outcome, deadline).await {
             claim.record_progress(self.lane.number, offset).await?;
         }
         Ok(outcome)

@@ -14,7 +14,7 @@ use outbox::PendingRow;
 use tokio::time::{Instant, timeout};
 
 use super::batch_size::BatchSize;
-use crate::{Options, Setup, TurnError, connector::spilled::Spilled, partition_counts};
+use crate::{Options, Setup, TurnError, connector::spilled::Spilled};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// One invalid record makes the broker reject a whole request. After such a rejection, the producer sends one record
@@ -64,7 +64,6 @@ impl KafkaLink {
     /// Takes the producer for one batch. Awaits `connect` only if no producer is connected.
     pub(super) async fn take_producer(
         &mut self,
-        kafka: &KafkaOptions,
         connect: impl Future<Output = Result<Producer, TurnError>>,
     ) -> Result<Producer, TurnError> {
         fail::fail_point!("relay-connect", |_| Err(
@@ -90,10 +89,6 @@ impl KafkaLink {
             tracing::warn!(%error, "failed to refresh topic metadata");
         }
 
-        if let Err(error) = partition_counts::check(kafka, |topic| producer.partitions(topic)) {
-            producer.retire().await;
-            return Err(error.into());
-        }
         self.isolate_until.take_if(|until| *until <= Instant::now());
         producer.send_one_by_one(self.isolate_until.is_some());
         Ok(producer)
@@ -122,7 +117,9 @@ impl KafkaLink {
     pub(super) async fn create_unknown_topics(
         &mut self,
         setup: &Setup,
+        cluster: Option<&str>,
         rows: &[PendingRow<'_>],
+        spilled: Option<&Spilled<'_>>,
         outcome: &SendOutcome,
     ) {
         let kafka = &setup.kafka;
@@ -131,8 +128,7 @@ impl KafkaLink {
             return;
         }
 
-        let spilled = connector.map(|connector| Spilled::read(rows, &*connector.router));
-        let mut topics: BTreeSet<&str> = match &spilled {
+        let mut topics: BTreeSet<&str> = match spilled {
             Some(spilled) => unknown_positions(outcome).map(|position| spilled.topic(position)).collect(),
             None if kafka.creates_topics() => unknown_topics(rows, outcome).collect(),
             None => return,
@@ -145,7 +141,14 @@ impl KafkaLink {
         let topics = Vec::from_iter(topics);
         let groups = connector.map(|connector| connector.topic_groups.as_slice()).unwrap_or_default();
         let limit = self.options.connect_timeout();
-        let created = timeout(limit, create_missing_topics(kafka, &topics, groups, limit)).await;
+        let create = async {
+            // An idle producer may not have noticed that its brokers' addresses lead to another cluster now.
+            if let Some(own) = cluster {
+                admin::compare_clusters(kafka, own, admin::cluster_id(kafka, limit).await?.as_deref())?;
+            }
+            create_missing_topics(kafka, &topics, groups, limit).await
+        };
+        let created = timeout(limit, create).await;
         self.requested_topics.extend(topics.iter().map(|topic| ((*topic).to_owned(), Instant::now())));
 
         let error = match created {

@@ -30,8 +30,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error, Mode, Report, Setup, Turn, TurnError,
+    connector::spilled::Spilled,
     late_copies::Unconfirmed,
     metrics::BatchMetrics,
+    routing::{Routes, distinct},
     shared::{Connections, Lease},
     tracker::Tracker,
 };
@@ -110,16 +112,28 @@ impl<S: Strategy> Worker<S> {
         self.kafka.batch_size.set_backlog(self.truncated);
         self.strategy.claimed(&claim);
         let updates_blocks = claim.updates_blocks();
-        if claim.is_empty() {
+        let Some(stamp) = claim.stamp().filter(|_| !claim.is_empty()).cloned() else {
             self.kafka.put_back(producer);
             let otherwise =
                 if claim.is_idle() || claim.is_exhaustive() { Turn::Idle } else { Turn::Elsewhere };
             claim.settle(Settlement::default()).await?;
             return Ok(if updates_blocks { Turn::Moved { rows: 0 } } else { otherwise });
-        }
+        };
         let rows = claim.rows()?;
+        let spilled = self.setup.connector.as_ref().map(|connector| Spilled::read(&rows, &*connector.router));
 
-        // 3. Produce, and wait for the acks.
+        // 3. Produce by the layouts that the outbox has stored, and wait for the acks.
+        let topic_at =
+            |position: usize| spilled.as_ref().map_or(rows[position].topic, |one| one.topic(position));
+        let topics = distinct((0..rows.len()).map(topic_at));
+        let routes = match claim.keep_alive(Routes::find(&self.setup, &stamp, &mut producer, topics)).await {
+            Ok(routes) => routes,
+            Err(error) => {
+                let released = claim.settle(Settlement::default()).await;
+                producer.retire().await;
+                return released.map_err(TurnError::from).and(Err(error));
+            }
+        };
         let started = SystemTime::now();
         let mut unconfirmed = Unconfirmed::new(&self.setup, &rows);
         let batch = Batch {
@@ -127,14 +141,24 @@ impl<S: Strategy> Worker<S> {
             skip: self.deferred.among(&rows).into_iter().chain(self.yielding.among(&rows)).collect(),
             deadline: self.kafka.deadline(),
             format: options.format,
-            connector: self.setup.connector.as_deref(),
+            spilled: spilled.as_ref(),
+            routes: &routes,
         };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
         self.yielding = YieldingTopic::after(&rows, &outcome);
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
         let acknowledged = report_acks(&self.setup, &producer, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
-        claim.keep_alive(self.kafka.create_unknown_topics(&self.setup, &rows, &outcome)).await;
+        let cluster = producer.cluster_id();
+        claim
+            .keep_alive(self.kafka.create_unknown_topics(
+                &self.setup,
+                cluster,
+                &rows,
+                spilled.as_ref(),
+                &outcome,
+            ))
+            .await;
         let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.kafka, &rows, &outcome)).await;
 
         // 4. Mark the acknowledged rows, and 5. commit. After a crash before the commit, the next worker that locks
@@ -186,7 +210,7 @@ impl<S: Strategy> Worker<S> {
                     };
                 // Connect to Kafka before locking shards, so that a worker that cannot reach Kafka locks nothing.
                 let connect = worker.strategy.connect_producer(&worker.setup, session);
-                let producer = worker.kafka.take_producer(&worker.setup.kafka, connect).await?;
+                let producer = worker.kafka.take_producer(connect).await?;
                 let started = Instant::now();
                 let result = worker.publish_batch(session, producer, &shards).await;
                 worker.metrics.batch_ended(&result, started.elapsed());
@@ -325,10 +349,11 @@ impl<S: Strategy> Worker<S> {
         matches!(has_retries, Ok(Ok(false))).then_some(sequence)
     }
 
-    /// Whether a rejected row has a retry scheduled. Returns false if the database cannot be reached.
+    /// Whether a drain must wait for a rejected row's retry. Returns false if the database cannot be reached, or if a
+    /// topic is stopped, which makes the drain fail.
     pub(crate) async fn has_scheduled_retries(&self) -> bool {
         let Some(session) = &self.session else { return false };
-        session.has_scheduled_retries().await.unwrap_or(false)
+        self.setup.layouts.stopped_topic().is_none() && session.has_scheduled_retries().await.unwrap_or(false)
     }
 
     pub(crate) async fn close(mut self) {

@@ -20,7 +20,8 @@ use crate::options::Options;
 /// refuses writes. The delay doubles with each attempt.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The producer already backs off from a partition that refuses writes, and the two delays add up.
+/// The producer already backs off from a partition that refuses writes, and the two delays add up. A stopped topic
+/// also uses this limit, so that it flows soon after its repair.
 const MAX_PARTITION_RETRY_DELAY: Duration = Duration::from_secs(8);
 
 /// How long [`DeferredRejections`] remembers a rejected row.
@@ -133,7 +134,7 @@ pub(crate) fn classify(
             RefusedReason::UnknownTopic => {
                 unknown_topic(*position, row, denied_topics, options, &mut rejections)
             }
-            RefusedReason::PartitionAway(_) => {
+            RefusedReason::PartitionAway(_) | RefusedReason::Layout(_) => {
                 let delay = retry_delay(row).min(MAX_PARTITION_RETRY_DELAY);
                 rejections.waiting.push((*position, reason.to_string(), delay))
             }

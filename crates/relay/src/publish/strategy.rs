@@ -7,9 +7,7 @@ use outbox::{Claim, PendingRow, Session};
 use tokio::time::Instant;
 
 use crate::{
-    RecordFormat, Setup, Turn, TurnError,
-    connector::{Connector, spilled::Spilled},
-    records::Decoded,
+    RecordFormat, Setup, Turn, TurnError, connector::spilled::Spilled, records::Decoded, routing::Routes,
 };
 
 /// What a worker does in this iteration.
@@ -34,18 +32,19 @@ pub(crate) struct Batch<'a> {
     pub(crate) skip: BTreeMap<usize, RefusedReason>,
     pub(crate) deadline: Instant,
     pub(crate) format: RecordFormat,
-    pub(crate) connector: Option<&'a Connector>,
+    /// The records of `rows`, in connector mode.
+    pub(crate) spilled: Option<&'a Spilled<'a>>,
+    pub(crate) routes: &'a Routes<'a>,
 }
 
 impl Batch<'_> {
     pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
         let decoded = Decoded::new(self.rows);
-        let spilled = self.connector.map(|connector| Spilled::read(self.rows, &*connector.router));
         let mut records = decoded.records(self.format);
-        if let Some(spilled) = &spilled {
+        if let Some(spilled) = self.spilled {
             spilled.replace_in(&mut records);
         }
-        producer.send_except(self.skip, records, self.deadline).await
+        self.routes.send(producer, self.skip, records, self.deadline).await
     }
 }
 

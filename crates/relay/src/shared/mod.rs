@@ -26,9 +26,13 @@ use std::{
 };
 
 use messaging::producer::Producer;
-use tokio::time::Instant;
+use tokio::{
+    sync::{Mutex, Semaphore},
+    time::Instant,
+};
 use tokio_postgres::Client;
 
+use crate::routing::cluster::BrokersCluster;
 pub(crate) use pool::{Connections, Lease, Pool, schema_of};
 use watcher::Watcher;
 
@@ -41,6 +45,7 @@ pub(crate) const OTHER_CONNECTIONS: usize = 4;
 /// because Postgres plans every statement again for the next schema.
 const ROUND_PER_OUTBOX: Duration = Duration::from_millis(500);
 const LONGEST_ROUND: Duration = Duration::from_secs(60);
+const MAX_SAMPLERS: usize = 4;
 
 /// The shared state of the outboxes whose URLs differ only in their schema.
 pub(crate) struct Database {
@@ -54,6 +59,9 @@ pub(crate) struct Database {
     pub(crate) checks: Pool<Client>,
     /// One connection for work that can take minutes, such as partition maintenance.
     pub(crate) maintenance: Pool<Client>,
+    pub(crate) brokers_cluster: Mutex<BrokersCluster>,
+    /// Limits the Kafka clients that sample topics with added partitions.
+    pub(crate) samplers: Semaphore,
     outboxes: AtomicI32,
     started: Instant,
 }
@@ -67,6 +75,8 @@ impl Database {
             workers: Pool::new(worker_connections, is_shared),
             checks: Pool::new(1, is_shared),
             maintenance: if is_shared { Pool::new(1, true) } else { Pool::without_reuse() },
+            brokers_cluster: Mutex::default(),
+            samplers: Semaphore::new(MAX_SAMPLERS),
             outboxes: AtomicI32::new(0),
             started: Instant::now(),
         }

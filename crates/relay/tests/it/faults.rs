@@ -1,16 +1,13 @@
-//! Unreachable brokers, rows that cannot be sent, and topics with the wrong partition count.
-
-use std::collections::BTreeMap;
+//! Unreachable brokers, and rows that cannot be sent.
 
 use messaging::{KafkaOptions, send_failure::SendFailure};
 use relay::{Mode, Options, Turn, TurnError, Worker};
 use testkit::{Proxy, TestDatabase, drain, history, relay_options, relay_setup, start_relay, until};
 use tokio_util::sync::CancellationToken;
 
-fn worker(database: &TestDatabase, kafka: &KafkaOptions, declared: BTreeMap<String, usize>) -> Worker {
-    let kafka = KafkaOptions { topic_partitions: declared, ..kafka.clone() };
+fn worker(database: &TestDatabase, kafka: &KafkaOptions) -> Worker {
     let options = Options { connect_timeout_ms: 5_000, ..relay_options() };
-    Worker::new(relay_setup(&database.url, &kafka, options, Mode::Forever))
+    Worker::new(relay_setup(&database.url, kafka, options, Mode::Forever))
 }
 
 async fn insert(database: &TestDatabase, aggregate: &str, topic: &str, count: u32) {
@@ -43,7 +40,7 @@ async fn relay_holds_no_postgres_transaction_open_while_it_waits_for_an_unreacha
 
     let broker = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let unreachable = KafkaOptions { brokers: broker.local_addr().unwrap().to_string(), ..kafka.clone() };
-    let mut relay = worker(&database, &unreachable, BTreeMap::new());
+    let mut relay = worker(&database, &unreachable);
     let mut turn = tokio::spawn(async move { (relay.drain_once().await, relay) });
     // Wait until the worker connects to the fake broker. Before that, it polls Postgres in short transactions, which
     // the check below must not count.
@@ -184,7 +181,7 @@ async fn redriven_oversized_row_is_published_before_later_rows_of_the_same_aggre
 async fn grace_period_for_an_unknown_topic_includes_only_the_time_spent_on_retries() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     insert(&database, "a", "no.such.topic", 1).await;
-    let mut relay = worker(&database, &kafka, BTreeMap::new());
+    let mut relay = worker(&database, &kafka);
     relay.drain_once().await.unwrap();
     let client = database.client().await;
     for (changed, parked) in [
@@ -236,25 +233,6 @@ async fn rows_for_an_unknown_topic_do_not_block_other_aggregates_in_the_same_sha
     relay.await.unwrap();
     let parked = outbox::admin::parked(&database.client().await, 0, 10).await.unwrap();
     assert_eq!((parked.len(), parked[0].parked), (1, false));
-}
-
-#[tokio::test]
-async fn relay_publishes_nothing_if_the_actual_and_declared_partition_counts_differ() {
-    let kafka = testkit::kafka();
-    let topic = testkit::topic(&kafka, None).await;
-    let database = testkit::database(outbox::migrations("shop")).await;
-    insert(&database, "a", &topic, 1).await;
-    let mut relay = worker(&database, &kafka, BTreeMap::from([(topic.clone(), 12)]));
-    let turn = relay.drain_once().await;
-    assert!(matches!(
-        turn,
-        Err(TurnError::Kafka(messaging::Error::PartitionCount { found: 6, declared: 12, .. }))
-    ));
-    assert!(testkit::read(&topic).await.is_empty());
-
-    let mut relay = worker(&database, &kafka, BTreeMap::from([(topic.clone(), 6)]));
-    assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 1 });
-    assert_eq!(relay.drain_once().await.unwrap(), Turn::Idle);
 }
 
 /// Simulates a pooler whose Postgres server has vanished: connections stay open, but queries get no response.

@@ -4,6 +4,7 @@
 mod conformance;
 mod embedded;
 mod faults;
+mod layouts;
 mod replicas;
 mod rows;
 mod wake;

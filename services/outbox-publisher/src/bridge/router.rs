@@ -20,7 +20,7 @@ use crate::connector::{
 
 /// The headers that Debezium's router or Brew already sets, so a connector must not add them again. `event-type` is not
 /// listed, because a mapping can set it.
-const RESERVED_HEADERS: [&str; 7] = [
+const RESERVED_HEADERS: [&str; 8] = [
     header::ID,
     header::OUTBOX_ID,
     header::AGGREGATE_ID,
@@ -28,6 +28,7 @@ const RESERVED_HEADERS: [&str; 7] = [
     header::EVENT_ID,
     header::CONTENT_TYPE,
     header::TOMBSTONE,
+    header::AFTER,
 ];
 
 struct Router<'a> {

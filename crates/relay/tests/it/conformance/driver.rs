@@ -3,6 +3,7 @@
 use messaging::KafkaOptions;
 use outbox::Wake;
 use relay::{Delivery, Mode, Source};
+use runtime::Health;
 use testkit::{TestDatabase, relay_options, relay_setup};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -40,10 +41,12 @@ impl Driver {
         database: &TestDatabase,
         kafka: &KafkaOptions,
         wake: &Wake,
+        health: &Health,
         shutdown: &CancellationToken,
     ) -> JoinHandle<()> {
         let shutdown = shutdown.clone();
         let mut setup = relay_setup(&database.url, kafka, relay_options(), Mode::Forever);
+        setup.health = health.clone();
         match self {
             Self::Polling | Self::Cdc => {}
             Self::PooledPolling | Self::PooledCdc => {

@@ -2,6 +2,7 @@
 
 use messaging::KafkaOptions;
 use outbox::Wake;
+use runtime::Health;
 use testkit::{TestDatabase, history};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -49,11 +50,17 @@ impl Fixture {
         Self { database, kafka, topic, driver, wake, shutdown, replicas: Vec::new() }
     }
 
+    /// Starts one replica with the brokers in `kafka`, and returns its readiness.
+    pub(crate) fn start_replica(&mut self, kafka: &KafkaOptions) -> Health {
+        let health = Health::default();
+        self.replicas.push(self.driver.start(&self.database, kafka, &self.wake, &health, &self.shutdown));
+        health
+    }
+
     /// Starts replicas and waits until all are connected, so that they all compete for the next rows.
     pub(crate) async fn start(&mut self, replicas: usize) {
         for _ in 0..replicas {
-            let replica = self.driver.start(&self.database, &self.kafka, &self.wake, &self.shutdown);
-            self.replicas.push(replica);
+            self.start_replica(&self.kafka.clone());
         }
         let wanted = self.replicas.len() as i64;
         let connected = async || (self.database.number(SESSIONS).await >= wanted).then_some(());

@@ -4,6 +4,7 @@
 mod driver;
 mod fixture;
 mod incorrect;
+mod layouts;
 mod scenarios;
 
 use driver::Driver;
@@ -59,6 +60,40 @@ async fn relay_with_fewer_connections_than_outboxes_passes_all_conformance_scena
 #[tokio::test]
 async fn in_process_relay_passes_all_conformance_scenarios() {
     conforms(Driver::InProcess).await;
+}
+
+/// These scenarios mostly wait, so the modes run side by side.
+async fn in_every_mode(scenario: impl AsyncFn(Driver)) {
+    let drivers = [Driver::Polling, Driver::ExactlyOnce, Driver::Cdc, Driver::InProcess, Driver::Tenants];
+    futures::future::join_all(drivers.map(|driver| scenario(driver))).await;
+}
+
+#[tokio::test]
+async fn layout_keeps_keys_in_place_until_a_cut() {
+    in_every_mode(layouts::keys_move_only_at_a_cut).await;
+}
+
+#[tokio::test]
+async fn layout_is_followed_by_extra_kafka_clients() {
+    tokio::join!(
+        layouts::keys_move_only_at_a_cut(Driver::PooledPolling),
+        layouts::keys_move_only_at_a_cut(Driver::PooledCdc)
+    );
+}
+
+#[tokio::test]
+async fn layout_of_a_recreated_topic_is_replaced() {
+    in_every_mode(layouts::recreated_topic_is_bound_afresh).await;
+}
+
+#[tokio::test]
+async fn cluster_of_another_outbox_gets_no_event() {
+    in_every_mode(layouts::other_cluster_gets_nothing).await;
+}
+
+#[tokio::test]
+async fn cluster_changes_with_a_move() {
+    in_every_mode(layouts::replica_follows_a_move).await;
 }
 
 #[tokio::test]

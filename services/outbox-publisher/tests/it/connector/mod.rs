@@ -2,6 +2,7 @@
 
 mod gaps;
 mod handover;
+mod layouts;
 mod maintenance;
 mod options;
 mod spill;
