@@ -36,6 +36,8 @@ pub struct NewEvent<'a> {
     pub origin_offset: i64,
     /// The partition's generation in `inbox_offsets` when the record was read.
     pub generation: SystemTime,
+    /// The partition count in the record's `outbox-after` header, or 0 if it has none for this topic.
+    pub partition_count: i32,
     /// The result of [`key_text`], unless the key is null.
     pub key: Option<&'a str>,
     /// The id in the inbox, if the record has one.
@@ -51,6 +53,9 @@ pub struct Inserted {
     /// Whether the row existed, and the record is a newer redriven copy of it.
     pub is_new_copy: bool,
 }
+
+/// The keys whose waiting events a transaction has changed.
+pub struct ChangedKeys(Vec<Row>);
 
 /// Returns the text under which `key` is held. `aggregate` is the key if Postgres can store it as text.
 #[must_use]
@@ -81,6 +86,7 @@ pub async fn insert(session: Session<'_>, event: &NewEvent<'_>) -> Result<Insert
                 (&record.header_names, Type::BYTEA_ARRAY),
                 (&record.header_values, Type::BYTEA_ARRAY),
                 (&(bytes as i32), Type::INT4),
+                (&event.partition_count, Type::INT4),
             ],
         )
         .await?;
@@ -118,15 +124,17 @@ pub async fn wake(session: Session<'_>, rows: &[i64]) -> Result<(), Error> {
 }
 
 /// Updates the holds of new or changed `rows`, and lets the first event of each of their keys proceed.
-pub async fn reconcile(session: Session<'_>, rows: &[i64]) -> Result<(), Error> {
-    let keys = query_rows(session, include_str!("../sql/waiting/mirror_holds.sql"), rows).await?;
-    promote(session, &keys).await
+pub async fn reconcile(session: Session<'_>, rows: &[i64]) -> Result<ChangedKeys, Error> {
+    let keys = ChangedKeys(query_rows(session, include_str!("../sql/waiting/mirror_holds.sql"), rows).await?);
+    promote(session, &keys).await?;
+    Ok(keys)
 }
 
 /// Deletes `rows`, and lets their successors proceed. The transaction must have stored or checked their event ids.
-pub async fn delete(session: Session<'_>, rows: &[i64]) -> Result<(), Error> {
-    let keys = query_rows(session, include_str!("../sql/waiting/delete.sql"), rows).await?;
-    promote(session, &keys).await
+pub async fn delete(session: Session<'_>, rows: &[i64]) -> Result<ChangedKeys, Error> {
+    let keys = ChangedKeys(query_rows(session, include_str!("../sql/waiting/delete.sql"), rows).await?);
+    promote(session, &keys).await?;
+    Ok(keys)
 }
 
 async fn query_rows(session: Session<'_>, sql: &'static str, rows: &[i64]) -> Result<Vec<Row>, Error> {
@@ -136,19 +144,16 @@ async fn query_rows(session: Session<'_>, sql: &'static str, rows: &[i64]) -> Re
     session.query(sql, &[(&rows, Type::INT8_ARRAY)]).await
 }
 
-async fn promote(session: Session<'_>, keys: &[Row]) -> Result<(), Error> {
+/// Lets the first event of each key proceed.
+///
+/// A receiver repeats this after its commit. One receiver can delete a key's last event while another stores the next
+/// one in another partition, and neither transaction sees the other's change.
+pub async fn promote(session: Session<'_>, ChangedKeys(keys): &ChangedKeys) -> Result<(), Error> {
     if keys.is_empty() {
         return Ok(());
     }
 
     let topics: Vec<&str> = keys.iter().map(|key| key.try_get("topic")).collect::<Result<_, _>>()?;
-    let partitions: Vec<i32> = keys.iter().map(|key| key.try_get("partition")).collect::<Result<_, _>>()?;
     let names: Vec<&str> = keys.iter().map(|key| key.try_get("aggregate_id")).collect::<Result<_, _>>()?;
-    session
-        .query(
-            &PROMOTE,
-            &[(&topics, Type::TEXT_ARRAY), (&partitions, Type::INT4_ARRAY), (&names, Type::TEXT_ARRAY)],
-        )
-        .await
-        .map(drop)
+    session.query(&PROMOTE, &[(&topics, Type::TEXT_ARRAY), (&names, Type::TEXT_ARRAY)]).await.map(drop)
 }

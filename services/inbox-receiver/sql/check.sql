@@ -23,8 +23,9 @@ select (:incarnation) as incarnation, case
             when :is_held then 'held'
             else 'open' end
           from (select *, inbox_text(key) as aggregate_id
-                  from unnest($2, $3, $4, $5, $6, $7, $8) with ordinality
-                           as given (event_id, topic, partition, generation, record_offset, key, is_from_kafka, n)
+                  from unnest($2, $3, $4, $5, $6, $7, $8, $9) with ordinality as given (
+                           event_id, topic, partition, generation, partition_count, record_offset, key,
+                           is_from_kafka, n)
                 offset 0) event
          order by n)
     end as standings

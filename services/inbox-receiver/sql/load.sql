@@ -10,7 +10,7 @@ with due as not materialized (
       from inbox_waiting w
      where (consumer, priority) = ($1, $2) and next_attempt_at <= now() and id not in (select unnest($3))),
 firsts as (
-    select id, topic, partition, aggregate_id, generation, record_offset, bytes, failure, owner,
+    select id, topic, partition, aggregate_id, generation, partition_count, record_offset, bytes, failure, owner,
            row_number() over (order by case when $9 then now() - next_attempt_at end, next_attempt_at) as turn
       from ((select * from due where not $9 and owner is not null order by next_attempt_at limit $4)
              union all
@@ -27,6 +27,8 @@ runs as (
                (select id, bytes, row_number() over (order by generation, record_offset) from inbox_waiting w
                  where (w.aggregate_id, w.partition, w.topic, w.consumer)
                        = (first.aggregate_id, first.partition, first.topic, $1)
+                   -- The key's events in another partition can come before those of a higher count.
+                   and w.partition_count = first.partition_count
                    and w.holds_key and (w.generation, w.record_offset) > (first.generation, first.record_offset)
                    and first.failure is null and w.failure is null and w.next_attempt_at is null
                    and w.id not in (select unnest($3))

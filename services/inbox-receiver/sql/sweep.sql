@@ -7,10 +7,10 @@ update inbox_waiting set next_attempt_at = now(), priority = 1
                       select id from inbox_waiting event where consumer = $1 and failure is not null and :is_applied
                        union all
                       select id
-                        from (select distinct on (aggregate_id, partition, topic)
-                                     id, aggregate_id, partition, topic, generation, record_offset,
+                        from (select distinct on (aggregate_id, topic)
+                                     id, aggregate_id, partition, topic, generation, partition_count, record_offset,
                                      next_attempt_at is null and not is_parked as is_idle
                                 from inbox_waiting where consumer = $1 and holds_key
-                               order by aggregate_id, partition, topic, generation, record_offset) event
+                               order by aggregate_id, topic, generation, partition_count, record_offset) event
                        where case when is_idle then not (:is_held) end))
               for update skip locked))

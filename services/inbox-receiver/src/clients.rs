@@ -24,10 +24,10 @@ use crate::{
     delivery_line,
     endpoint::Endpoint,
     event::{Event, envelope},
-    partitions::Survey,
     protocol::{batch, single},
     rules::{
         DeadLetter, Request,
+        position::Survey,
         retry::{Answer, Failure, Outcome},
     },
     settings::Settings,

@@ -33,6 +33,8 @@ pub(crate) struct Event {
     pub(crate) key: Option<String>,
     pub(crate) key_hash: KeyHash,
     pub(crate) generation: SystemTime,
+    /// The count in the record's `outbox-after` header, or 0.
+    pub(crate) partition_count: i32,
     pub(crate) first_offset: i64,
     /// `None` if the record comes from Kafka.
     pub(crate) row: Option<WaitingRow>,
@@ -50,6 +52,7 @@ impl Event {
             key_hash: HASHER.hash_one((&record.topic, &key, position)),
             key,
             generation,
+            partition_count: 0,
             first_offset,
             row: None,
             record,

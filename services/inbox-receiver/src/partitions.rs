@@ -2,6 +2,8 @@
 //!
 //! A new partition stays paused until Kafka's log has been **surveyed** and compared with the stored offset. It is then
 //! **active**. The other partitions keep flowing meanwhile.
+//!
+//! An active partition also pauses while its [`Gate`] is closed. Its waiting events continue.
 
 use std::{
     collections::BTreeMap,
@@ -18,14 +20,13 @@ use messaging::{
 
 use crate::{
     event::{Event, Partition},
-    rules::{Delivery, position::Gap},
+    rules::{
+        Delivery,
+        gate::{Gate, Review},
+        position::{Gap, StoredOffsets, Survey},
+    },
     store::{ActivePartition, NewPartition, Started},
 };
-
-pub(crate) struct Survey {
-    pub(crate) started_at: Instant,
-    pub(crate) logs: BTreeMap<TopicPartition, PartitionLog>,
-}
 
 pub(crate) struct Partitions<'a> {
     member: &'a ManualMember,
@@ -34,6 +35,7 @@ pub(crate) struct Partitions<'a> {
     topic_ids: BTreeMap<String, u128>,
     /// The offset that librdkafka had reached in each partition at its latest seek or survey. It outlasts a revocation.
     fetch_offsets: BTreeMap<TopicPartition, i64>,
+    latest_survey: Option<Survey>,
     /// Whether librdkafka has state that a seek does not clear. See [`Self::check_member`].
     pub(crate) needs_new_member: bool,
 }
@@ -51,6 +53,7 @@ struct Assigned {
     known_end: i64,
     truncated_at: Option<i64>,
     unrecorded_gap: Option<Gap>,
+    gate: Gate,
 }
 
 #[derive(Clone, Copy)]
@@ -70,6 +73,7 @@ impl Assigned {
             known_end: 0,
             truncated_at: None,
             unrecorded_gap: None,
+            gate: Gate::default(),
         }
     }
 
@@ -77,6 +81,10 @@ impl Assigned {
         delivery.revoke(name);
         let Self { is_paused, truncated_at, last_survey, .. } = *self;
         *self = Self { is_paused, truncated_at, last_survey, ..Self::new() };
+    }
+
+    fn is_gated(&self) -> bool {
+        self.gate.closed_since().is_some()
     }
 
     /// Compaction and transaction markers also leave offsets out, but they do not move the log's start.
@@ -95,6 +103,7 @@ impl<'a> Partitions<'a> {
             rebalances: 0,
             topic_ids: BTreeMap::new(),
             fetch_offsets: BTreeMap::new(),
+            latest_survey: None,
             needs_new_member: false,
         }
     }
@@ -125,7 +134,10 @@ impl<'a> Partitions<'a> {
         else {
             return;
         };
-        let Some(generation) = assigned.generation else { return };
+        let (Some(generation), Some(log)) = (assigned.generation, assigned.log) else { return };
+        if assigned.is_gated() {
+            return;
+        }
 
         if record.offset < next_offset {
             assigned.truncated_at = Some(record.offset);
@@ -136,7 +148,45 @@ impl<'a> Partitions<'a> {
             assigned
                 .check_gap(next_offset, self.member.log_start(name).map(|start| start.min(record.offset)));
         }
-        delivery.receive(name, Event::new(record, generation, id_header));
+
+        let header = record.predecessors_in(log.topic_id);
+        if header.as_ref().is_some_and(|header| !assigned.gate.admits(&header.ends, Instant::now())) {
+            // Another partition can wait for a transaction marker just before this record.
+            delivery.skip_to(name, record.offset);
+            return;
+        }
+        let partition_count = header.map_or(0, |header| header.partitions as i32);
+        delivery.receive(name, Event { partition_count, ..Event::new(record, generation, id_header) });
+    }
+
+    /// When the newest of the closed gates closed.
+    pub(crate) fn gated_since(&self) -> Option<Instant> {
+        self.assigned.values().filter_map(|assigned| assigned.gate.closed_since()).max()
+    }
+
+    /// Opens the gates whose predecessors are passed in both `stored` and the latest survey.
+    pub(crate) fn review_gates(&mut self, stored: &StoredOffsets, delivery: &mut Delivery) {
+        let Some(survey) = &self.latest_survey else { return };
+        for (name, assigned) in &mut self.assigned {
+            let (Some(window), Some(generation)) = (delivery.queues.window(name), assigned.generation) else {
+                continue;
+            };
+            match assigned.gate.review(name, generation, survey, stored) {
+                Review::Unchanged => {}
+                Review::Opened => {
+                    if !seek(self.member, name, window.next_offset) {
+                        assigned.deactivate(name, delivery);
+                    }
+                }
+                Review::Outdated => assigned.deactivate(name, delivery),
+                Review::LongWait { partition, offset } => tracing::warn!(
+                    topic = name.topic,
+                    partition = name.partition,
+                    "a key has moved to this partition, which waits until partition {partition} is read up to offset \
+                     {offset}"
+                ),
+            }
+        }
     }
 
     /// When each inactive partition was assigned or deactivated.
@@ -172,7 +222,7 @@ impl<'a> Partitions<'a> {
         }
     }
 
-    pub(crate) fn surveyed(&mut self, survey: &Survey, delivery: &mut Delivery) {
+    pub(crate) fn surveyed(&mut self, survey: Survey, delivery: &mut Delivery) {
         for (name, log) in &survey.logs {
             self.check_member(name, log, delivery);
         }
@@ -199,7 +249,10 @@ impl<'a> Partitions<'a> {
             assigned.log = Some(log);
             assigned.last_survey = Some(Surveyed { started_at: survey.started_at, log });
             let Some(window) = delivery.queues.window(name) else { continue };
-            if !matches!(log.committed, GroupOffset::Tracked(offset) if offset <= window.stored_offset) {
+            // If a gated partition's last commit were lost, two gates could wait for each other.
+            let lowest = if assigned.is_gated() { window.stored_offset } else { 0 };
+            let expected = lowest..=window.stored_offset;
+            if !matches!(log.committed, GroupOffset::Tracked(offset) if expected.contains(&offset)) {
                 self.member.commit(name, window.stored_offset);
             }
 
@@ -210,6 +263,7 @@ impl<'a> Partitions<'a> {
                 assigned.deactivate(name, delivery);
             }
         }
+        self.latest_survey = Some(survey);
     }
 
     pub(crate) fn startable(&self) -> Vec<NewPartition> {
@@ -231,8 +285,7 @@ impl<'a> Partitions<'a> {
         };
         assigned.truncated_at = None;
         self.fetch_offsets.insert(TopicPartition::clone(&name), offset);
-        if let Err(error) = self.member.seek(&name, offset) {
-            tracing::warn!(error = telemetry::chain(&error), "failed to start reading a partition; retrying");
+        if !seek(self.member, &name, offset) {
             assigned.deactivate(&name, delivery);
             return;
         }
@@ -258,17 +311,20 @@ impl<'a> Partitions<'a> {
             };
 
             assigned.check_gap(window.next_offset, self.member.log_start(name).max(Some(log.start)));
-            delivery.skip_to(name, positions.get(&name.topic, name.partition));
+            // librdkafka's position is beyond the records that a closed gate has refused.
+            if !assigned.is_gated() {
+                delivery.skip_to(name, positions.get(&name.topic, name.partition));
+            }
             let gap = assigned.unrecorded_gap.take();
             active.push(ActivePartition { name: name.clone(), generation, topic_size: log.partitions, gap });
         }
         active
     }
 
-    /// Pauses the inactive partitions and those that `must_wait` selects, and resumes the others.
+    /// Pauses the inactive and the gated partitions and those that `must_wait` selects, and resumes the others.
     pub(crate) fn pause(&mut self, must_wait: impl Fn(&Partition) -> bool) {
         for (name, assigned) in &mut self.assigned {
-            let is_paused = assigned.generation.is_none() || must_wait(name);
+            let is_paused = assigned.generation.is_none() || assigned.is_gated() || must_wait(name);
             if is_paused != assigned.is_paused && self.member.set_paused(name, is_paused).is_ok() {
                 assigned.is_paused = is_paused;
             }
@@ -289,4 +345,12 @@ impl<'a> Partitions<'a> {
         };
         self.assigned.iter().filter_map(lag_of).sum()
     }
+}
+
+/// Returns whether the seek has succeeded.
+fn seek(member: &ManualMember, name: &TopicPartition, offset: i64) -> bool {
+    let warn = |error: &messaging::Error| {
+        tracing::warn!(error = telemetry::chain(error), "failed to start reading a partition; retrying");
+    };
+    member.seek(name, offset).inspect_err(warn).is_ok()
 }

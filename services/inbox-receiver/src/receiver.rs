@@ -18,6 +18,7 @@ use crate::{
     batch::Batch,
     clients::{Clients, Done},
     event::Partition,
+    membership,
     partitions::Partitions,
     report::Reporter,
     rules::{Delivery, Share},
@@ -27,6 +28,8 @@ use crate::{
 const TICK: Duration = Duration::from_millis(50);
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces `SURVEY_INTERVAL` while a gate is closed.
+const GATE_INTERVAL: Duration = Duration::from_millis(200);
 const RECONNECT_WAIT: Duration = Duration::from_secs(1);
 /// While all slots are taken, checks and urgent changes wait this long for others. A query costs more than its rows.
 const LINGER: Duration = Duration::from_millis(10);
@@ -50,7 +53,7 @@ pub(crate) async fn run(
     reporter: &mut Reporter,
     shutdown: &CancellationToken,
 ) -> Result<(), Error> {
-    let mut next = Some(ManualMember::new(&clients.settings.kafka, options)?);
+    let mut next = Some(ManualMember::new(&membership::kafka_options(clients.settings), options)?);
     while let Some(member) = next {
         Receiver::new(clients, &member, reporter).run(shutdown).await?;
         next = member.replace(shutdown).await;
@@ -186,7 +189,7 @@ impl<'a> Receiver<'a> {
 
         self.pause_partitions(now);
         self.start_requests(now);
-        self.delivery.watch_starvation(now);
+        self.delivery.watch_starvation(self.partitions.gated_since().is_some(), now);
         self.start_dead_letters();
         self.start_survey(now);
         if let Some(job) = self.next_job(now) {
@@ -258,10 +261,10 @@ impl<'a> Receiver<'a> {
 
     fn start_survey(&mut self, now: Instant) {
         let newest = self.partitions.inactive_since().max();
-        let needed_since = newest.max(self.freeze.map(|freeze| freeze.ended_at));
-        if !self.has_survey
-            && (needed_since > Some(self.surveyed_at) || now > self.surveyed_at + SURVEY_INTERVAL)
-        {
+        let gated_since = self.partitions.gated_since();
+        let needed_since = newest.max(gated_since).max(self.freeze.map(|freeze| freeze.ended_at));
+        let interval = if gated_since.is_some() { GATE_INTERVAL } else { SURVEY_INTERVAL };
+        if !self.has_survey && (needed_since > Some(self.surveyed_at) || now > self.surveyed_at + interval) {
             self.has_survey = true;
             self.surveyed_at = Instant::now();
             self.running.push(self.clients.survey(self.surveyed_at, newest.is_some()).boxed());
@@ -298,7 +301,14 @@ impl<'a> Receiver<'a> {
         let queues = &self.delivery.queues;
         let room =
             if self.is_stopping { Default::default() } else { Share::ALL.map(|share| queues.room(share)) };
-        Job::Save(Box::new(Save { partitions, changes, loaded_rows: queues.loaded_rows(), room }))
+        let has_closed_gate = self.partitions.gated_since().is_some();
+        Job::Save(Box::new(Save {
+            partitions,
+            changes,
+            loaded_rows: queues.loaded_rows(),
+            room,
+            has_closed_gate,
+        }))
     }
 
     fn finish(&mut self, done: Done) {
@@ -317,7 +327,10 @@ impl<'a> Receiver<'a> {
             }
             Done::Surveyed(survey) => {
                 self.has_survey = false;
-                self.partitions.surveyed(&survey, &mut self.delivery);
+                self.partitions.surveyed(survey, &mut self.delivery);
+                if self.partitions.gated_since().is_some() {
+                    self.next_save = now;
+                }
             }
             Done::Database(Ok(finished)) => self.finish_job(finished, now),
             Done::Database(Err(error)) => {
@@ -360,6 +373,9 @@ impl<'a> Receiver<'a> {
                 saved.due.into_iter().for_each(|run| self.delivery.load(run));
                 for (name, passed) in saved.offsets.iter().filter(|(_, passed)| !passed.is_empty()) {
                     self.member.store_offset(name, passed.end);
+                }
+                if let Some(stored) = &saved.all_offsets {
+                    self.partitions.review_gates(stored, &mut self.delivery);
                 }
                 self.reporter.saved(now);
             }

@@ -4,4 +4,4 @@ with deleted as (
     returning consumer, topic, aggregate_id, partition, record_offset),
 released as (
     delete from dead_letter_waits where (consumer, topic, aggregate_id, partition, record_offset) in (table deleted))
-select distinct topic, partition, aggregate_id from deleted where aggregate_id is not null
+select distinct topic, aggregate_id from deleted where aggregate_id is not null

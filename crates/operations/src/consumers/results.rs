@@ -22,7 +22,12 @@ use crate::{
 /// `may_be_discarded` if a decision about its partition follows within five seconds, and matches no inbox row exactly.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
-                    where topic = $4 and action = 'discard' and (origin = any ($5) or at = processed_at)) as discarded,
+                    where topic = $4 and action = 'discard'
+                      and (at = processed_at
+                           -- An origin from before `dlq forget` is a position in another cluster.
+                           or origin = any ($5)
+                              and id > all (select id from dead_letter_decisions where topic = $4 and partition = -1)))
+               as discarded,
            exists (select from dead_letter_decisions
                     where topic = $4 and action = 'discard'
                       and at between processed_at and processed_at + interval '5 seconds'
@@ -40,7 +45,7 @@ const WAITING: &str = "
            dead_letter_offset is not null as has_dead_letter,
            coalesce(last_error, 'queued behind the earlier events of its key') as reason
       from inbox_waiting where event_id = any ($2) and (consumer = $1) is true
-     order by generation, record_offset limit 1";
+     order by generation, partition_count, record_offset limit 1";
 
 /// A skip has exactly the time of the inbox row that it stored.
 const SKIPPED: &str = "

@@ -14,6 +14,7 @@ use inbox::{
 };
 use messaging::{Header, dead_letter::DeadLetter};
 use tokio_postgres::types::Type;
+use uuid::Uuid;
 
 use super::{
     index::{Position, positions},
@@ -32,7 +33,7 @@ const FIND: &str = "
 
 /// Only its time, $4, shows whether a dead letter belongs to the partition's current generation.
 const GENERATION: &str = "
-    select coalesce(max(generation), 'epoch') as generation from inbox_offsets
+    select coalesce(max(generation), 'epoch') as generation, (array_agg(topic_id))[1] as topic_id from inbox_offsets
      where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) and generation <= $4";
 
 const FORGET_DEAD_LETTERS: &str = "
@@ -83,13 +84,16 @@ async fn import(session: Session<'_>, letter: &DeadLetter) -> Result<i64> {
     let written_at = timestamp::parse(at).unwrap_or(UNIX_EPOCH);
     let values: &Parameters<'_> =
         &[(&origin.topic, Type::TEXT), (&origin.partition, Type::INT4), (&written_at, Type::TIMESTAMPTZ)];
-    let generation = session.query(GENERATION, values).await?[0].try_get("generation")?;
+    let partition = &session.query(GENERATION, values).await?[0];
+    let topic_id = partition.try_get::<_, Option<Uuid>>("topic_id")?.map(|id| id.as_u128());
+    let predecessors = letter.received.predecessors_in(topic_id);
 
     let key = stored_key(letter);
     let event = NewEvent {
         first_place,
         origin_offset: origin.offset,
-        generation,
+        generation: partition.try_get("generation")?,
+        partition_count: predecessors.map_or(0, |header| header.partitions as i32),
         key: key.as_deref(),
         id: envelope(letter).filter(|_| !reason.ends_with(NO_ID_IN_REASON)).map(|event| event.event_id.0),
         record: original(letter),
@@ -124,7 +128,8 @@ pub(super) async fn wake_or_import(session: Session<'_>, topic: &str, letters: &
 
     waiting::wake(session, &rows).await?;
     session.query(FORGET_DEAD_LETTERS, &[(&rows, Type::INT8_ARRAY)]).await?;
-    Ok(waiting::reconcile(session, &rows).await?)
+    waiting::reconcile(session, &rows).await?;
+    Ok(())
 }
 
 /// Deletes the waiting event and the hold of each record.
@@ -138,7 +143,8 @@ pub(super) async fn delete(session: Session<'_>, topic: &str, letters: &[DeadLet
         rows.extend(found);
     }
 
-    Ok(waiting::delete(session, &rows).await?)
+    waiting::delete(session, &rows).await?;
+    Ok(())
 }
 
 /// Marks `letters` as resolved.

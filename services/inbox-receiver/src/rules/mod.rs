@@ -15,6 +15,7 @@
 
 mod batch_size;
 mod carryover;
+pub(crate) mod gate;
 mod key_queues;
 mod outage;
 pub(crate) mod position;
@@ -140,9 +141,11 @@ impl Delivery {
         None
     }
 
-    /// Call this before each wait, once the requests are taken.
-    pub(crate) fn watch_starvation(&mut self, now: Instant) {
-        let is_blocked = self.queues.is_full() && self.slots.has_idle() && !self.handler.is_down();
+    /// Call this before each wait, once the requests are taken. A slow key holds its partition's offset back, so it can
+    /// also keep a [`gate`] closed.
+    pub(crate) fn watch_starvation(&mut self, has_closed_gate: bool, now: Instant) {
+        let cannot_read = self.queues.is_full() || has_closed_gate;
+        let is_blocked = cannot_read && self.slots.has_idle() && !self.handler.is_down();
         self.starvation.observe(is_blocked, now);
     }
 

@@ -1,12 +1,35 @@
 //! Decides where reading starts in a newly assigned partition.
 
-use messaging::group::{GroupOffset, PartitionLog};
+use std::{
+    collections::BTreeMap,
+    time::{Instant, SystemTime},
+};
+
+use messaging::{
+    TopicPartition,
+    group::{GroupOffset, PartitionLog},
+};
+
+/// Kafka's state of every partition of the consumer's topics.
+pub(crate) struct Survey {
+    pub(crate) started_at: Instant,
+    pub(crate) logs: BTreeMap<TopicPartition, PartitionLog>,
+}
+
+pub(crate) type StoredOffsets = BTreeMap<TopicPartition, StoredOffset>;
 
 /// A row of `inbox_offsets`.
 #[derive(Clone, Copy)]
 pub(crate) struct StoredOffset {
     pub(crate) offset: i64,
     pub(crate) topic_id: Option<u128>,
+    pub(crate) generation: SystemTime,
+}
+
+impl StoredOffset {
+    pub(super) fn is_of_older_topic(&self, log: &PartitionLog) -> bool {
+        self.topic_id.zip(log.topic_id).is_some_and(|(old, new)| old != new)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -36,9 +59,8 @@ impl Gap {
 /// `truncated_at` is an offset from which Kafka may have replaced records that were already read.
 pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_at: Option<i64>) -> Start {
     let at = |offset: i64, gap| Start { offset: offset.max(log.start), gap };
-    let is_recreated =
-        |stored: &StoredOffset| stored.topic_id.zip(log.topic_id).is_some_and(|(old, new)| old != new);
-    let recreated = stored.filter(is_recreated).map(|stored| Gap::Recreated(stored.offset));
+    let recreated =
+        stored.filter(|stored| stored.is_of_older_topic(log)).map(|stored| Gap::Recreated(stored.offset));
     if let Some(offset) = truncated_at.filter(|_| recreated.is_none()) {
         let unfinished = stored.map_or(log.at_time, |stored| stored.offset);
         return at(offset.max(log.at_time).min(unfinished), Some(Gap::Truncated(offset)));
@@ -62,13 +84,15 @@ pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use GroupOffset::{Missing, Reset, Tracked};
 
     use super::*;
 
     #[test]
     fn start_depends_on_the_database_the_group_and_the_log() {
-        let stored = |offset, topic_id| Some(StoredOffset { offset, topic_id });
+        let stored = |offset, topic_id| Some(StoredOffset { offset, topic_id, generation: UNIX_EPOCH });
         let deleted = Some(Gap::Deleted { start: 5, end: 10 });
         for (case, stored, committed, offset, gap) in [
             ("a new consumer", None, Missing, 30, None),
@@ -90,7 +114,8 @@ mod tests {
     fn truncation_skips_neither_unfinished_nor_new_records() {
         let log =
             PartitionLog { topic_id: None, partitions: 1, start: 0, end: 50, at_time: 0, committed: Missing };
-        let start_from = |offset| start(Some(StoredOffset { offset, topic_id: None }), &log, Some(40)).offset;
+        let stored = |offset| StoredOffset { offset, topic_id: None, generation: UNIX_EPOCH };
+        let start_from = |offset| start(Some(stored(offset)), &log, Some(40)).offset;
         assert_eq!([start_from(10), start_from(45)], [10, 40]);
     }
 }

@@ -105,7 +105,7 @@ impl<H: FnMut(&[Key], usize) -> Answer> Simulation<H> {
             self.check();
             self.read();
             self.post();
-            self.delivery.watch_starvation(self.now);
+            self.delivery.watch_starvation(false, self.now);
             if self.now >= self.next_save || self.delivery.has_urgent_changes() {
                 self.save();
             }

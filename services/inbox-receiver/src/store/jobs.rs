@@ -6,7 +6,10 @@ use messaging::group::PartitionLog;
 
 use crate::{
     event::Partition,
-    rules::{Changes, Run, Share, Size, Standing, Ticket, position::Gap},
+    rules::{
+        Changes, Run, Share, Size, Standing, Ticket,
+        position::{Gap, StoredOffsets},
+    },
 };
 
 pub(crate) enum Job {
@@ -39,6 +42,7 @@ pub(crate) struct Save {
     pub(crate) partitions: Vec<ActivePartition>,
     pub(crate) loaded_rows: Vec<i64>,
     pub(crate) room: [Size; Share::ALL.len()],
+    pub(crate) has_closed_gate: bool,
 }
 
 pub(crate) struct ActivePartition {
@@ -50,6 +54,8 @@ pub(crate) struct ActivePartition {
 
 pub(crate) struct Saved {
     pub(crate) offsets: BTreeMap<Partition, Range<i64>>,
+    /// The offsets of all members. They are read only while a gate is closed.
+    pub(crate) all_offsets: Option<StoredOffsets>,
     pub(crate) due: Vec<Run>,
     pub(crate) limited: Limited,
     pub(crate) is_paused: bool,

@@ -8,7 +8,11 @@ mod waiting;
 
 use std::{sync::LazyLock, time::Duration};
 
-use inbox::waiting::{delete, reconcile};
+use inbox::{
+    Parameters,
+    waiting::{delete, promote, reconcile},
+};
+use messaging::TopicPartition;
 use tokio_postgres::{Row, types::Type};
 use uuid::Uuid;
 
@@ -16,7 +20,7 @@ use crate::{
     event::Partition,
     rules::{
         Changes, Run, Share, Standing, Ticket,
-        position::{self, Gap, Start, StoredOffset},
+        position::{self, Gap, Start, StoredOffset, StoredOffsets},
     },
     settings::Settings,
 };
@@ -34,8 +38,15 @@ const REGISTER: &str = "
         on conflict on constraint inbox_consumers_pkey
         do update set topics = array(select distinct unnest(c.topics || $2) order by 1)";
 const LOCK_OFFSET: &str = "
-    select next_offset, topic_id from inbox_offsets
+    select next_offset, topic_id, generation from inbox_offsets
      where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) for update";
+const ALL_OFFSETS: &str = "
+    select topic, partition, next_offset, topic_id, generation from inbox_offsets
+     where (consumer, consumer_group) = ($1, $1)";
+/// `start_from` does not apply to a partition that was added after the consumer had started to read its topic.
+const IS_ADDED: &str = "
+    select from inbox_offsets
+     where (consumer, consumer_group, topic) = ($1, $1, $2) and first_partition_count <= $3 limit 1";
 const RECORD_GAP: &str = "
     update inbox_offsets set gap = left(concat_ws('; ', gap, $4), 1000), gap_end = coalesce($5, gap_end)
      where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) and (gap_end < $5) is not false
@@ -70,10 +81,12 @@ impl Store {
         let mut started = Vec::new();
 
         self.connection.begin().await?;
-        for NewPartition { name, log, truncated_at } in partitions {
-            let rows = session
-                .query(LOCK_OFFSET, &[(&name.topic, Type::TEXT), (&name.partition, Type::INT4)])
-                .await?;
+        for NewPartition { name, mut log, truncated_at } in partitions {
+            let place: &Parameters<'_> = &[(&name.topic, Type::TEXT), (&name.partition, Type::INT4)];
+            let rows = session.query(LOCK_OFFSET, place).await?;
+            if rows.is_empty() && !session.query(IS_ADDED, place).await?.is_empty() {
+                log.at_time = log.start;
+            }
             let Start { offset, gap } =
                 position::start(rows.first().map(stored_offset).transpose()?, &log, truncated_at);
             let rows = session
@@ -85,6 +98,7 @@ impl Store {
                         (&offset, Type::INT8),
                         (&log.topic_id.map(Uuid::from_u128), Type::UUID),
                         (&gap.is_some_and(Gap::starts_generation), Type::BOOL),
+                        (&log.partitions, Type::INT4),
                     ],
                 )
                 .await?;
@@ -134,6 +148,7 @@ impl Store {
                     (&column(&events, |event| &event.record.topic), Type::TEXT_ARRAY),
                     (&column(&events, |event| event.record.partition), Type::INT4_ARRAY),
                     (&column(&events, |event| event.generation), Type::TIMESTAMPTZ_ARRAY),
+                    (&column(&events, |event| event.partition_count), Type::INT4_ARRAY),
                     (&column(&events, |event| event.first_offset), Type::INT8_ARRAY),
                     (&column(&events, |event| event.key.as_ref().map(String::as_bytes)), Type::BYTEA_ARRAY),
                     (&column(&events, |event| event.row.is_none()), Type::BOOL_ARRAY),
@@ -157,14 +172,16 @@ impl Store {
         self.connection.refresh_plans(written.len() > 100);
 
         let session = self.connection.session();
-        reconcile(session, &written).await?;
+        let written_keys = reconcile(session, &written).await?;
         let applied_rows = Vec::from_iter(applied.iter().filter_map(|event| Some(event.row?.id)));
-        delete(session, &applied_rows).await?;
+        let applied_keys = delete(session, &applied_rows).await?;
         for partition in &save.partitions {
             self.record_gap(&partition.name, partition.gap).await?;
         }
         let state = self.advance(&save).await?;
         self.connection.commit().await?;
+        promote(session, &written_keys).await?;
+        promote(session, &applied_keys).await?;
 
         let due_priorities: Vec<i32> = state.try_get("due_priorities")?;
         let mut due: Vec<Run> = Vec::new();
@@ -178,7 +195,18 @@ impl Store {
         }
 
         let limited = self.usage.update(session, &save, &self.settings.waiting).await?;
-        Ok(Saved { offsets: save.changes.offsets, due, limited, is_paused: state.try_get("is_paused")? })
+        let all_offsets = if save.has_closed_gate { Some(self.all_offsets().await?) } else { None };
+        let is_paused = state.try_get("is_paused")?;
+        Ok(Saved { offsets: save.changes.offsets, all_offsets, due, limited, is_paused })
+    }
+
+    async fn all_offsets(&self) -> Result<StoredOffsets, Error> {
+        let mut offsets = StoredOffsets::new();
+        for row in self.connection.session().query(ALL_OFFSETS, &[]).await? {
+            let name = TopicPartition { topic: row.try_get("topic")?, partition: row.try_get("partition")? };
+            offsets.insert(name, stored_offset(&row)?);
+        }
+        Ok(offsets)
     }
 
     /// Checks the ids again, because a restore can come between their check and this transaction.
@@ -208,5 +236,9 @@ impl Store {
 
 fn stored_offset(row: &Row) -> Result<StoredOffset, Error> {
     let topic_id: Option<Uuid> = row.try_get("topic_id")?;
-    Ok(StoredOffset { offset: row.try_get("next_offset")?, topic_id: topic_id.map(|id| id.as_u128()) })
+    Ok(StoredOffset {
+        offset: row.try_get("next_offset")?,
+        topic_id: topic_id.map(|id| id.as_u128()),
+        generation: row.try_get("generation")?,
+    })
 }

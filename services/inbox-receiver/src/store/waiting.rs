@@ -50,6 +50,7 @@ async fn insert(session: Session<'_>, event: &Event) -> Result<i64, Error> {
         first_place: &record.first_place(),
         origin_offset: record.offset,
         generation: event.generation,
+        partition_count: event.partition_count,
         key: event.key.as_deref(),
         id: event.id,
         record: RawRecord {
@@ -160,6 +161,7 @@ fn event_of(row: &Row, id_header: &'static str) -> Result<Event, Error> {
     let record = Received::new(place, key, value, header_names.into_iter().zip(header_values));
     Ok(Event {
         row: Some(WaitingRow { id: row.try_get("id")?, revision: row.try_get("revision")? }),
+        partition_count: row.try_get("partition_count")?,
         first_offset: row.try_get("record_offset")?,
         ..Event::new(record, row.try_get("generation")?, id_header)
     })
