@@ -10,7 +10,7 @@ use rdkafka::{
     client::Client,
     consumer::Consumer as _,
     error::{
-        KafkaError,
+        KafkaError, KafkaResult,
         RDKafkaErrorCode::{
             InvalidTopic, LeaderNotAvailable, TopicAuthorizationFailed, UnknownTopicOrPartition,
         },
@@ -72,6 +72,11 @@ pub(crate) fn describe_at(
     // librdkafka would refuse the whole request because of one empty name.
     topics.retain(|topic| events::topic::is_name(topic));
 
+    let broker = match (broker, topics.first()) {
+        (None, Some(topic)) => responsive_broker(client, topic, timeout).map_err(Error::kafka(FAILED))?,
+        _ => broker,
+    };
+
     let mut described = BTreeMap::new();
     for (topic, result) in
         native::describe_topics(client, broker, &topics, timeout).map_err(Error::kafka(FAILED))?
@@ -86,4 +91,19 @@ pub(crate) fn describe_at(
         }
     }
     Ok(described)
+}
+
+/// By default, librdkafka sends an admin request to the broker that the metadata calls the controller. That broker may
+/// be silent, and the embedded broker names one that does not exist.
+fn responsive_broker(
+    client: &Client<impl ClientContext>,
+    topic: &str,
+    timeout: Duration,
+) -> KafkaResult<Option<i32>> {
+    let metadata = client.fetch_metadata(Some(topic), timeout)?;
+    Ok(match metadata.brokers() {
+        [only] => Some(only.id()),
+        // A bootstrap connection has no id.
+        _ => Some(metadata.orig_broker_id()).filter(|id| *id >= 0),
+    })
 }

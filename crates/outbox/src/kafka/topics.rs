@@ -112,7 +112,7 @@ pub async fn bind_topic(client: &mut Client, name: &str, binding: Binding<'_>) -
 pub async fn rebind_topic(
     client: &mut Client,
     name: &str,
-    old_id: u128,
+    old_id: Option<u128>,
     binding: Binding<'_>,
 ) -> Result<StoredTopic, Error> {
     let tx = begin_durable(client).await?;
@@ -123,7 +123,7 @@ pub async fn rebind_topic(
         (&binding.topic_id.map(Uuid::from_u128) as _, Type::UUID),
         (&sql_count(binding.partitions)? as _, Type::INT4),
         (&binding.partitioner as _, Type::TEXT),
-        (&Uuid::from_u128(old_id) as _, Type::UUID),
+        (&old_id.map(Uuid::from_u128) as _, Type::UUID),
     ];
     tx.execute_typed(include_str!("../../sql/kafka/rebind_topic.sql"), &parameters).await?;
     commit_and_return(tx, name).await
