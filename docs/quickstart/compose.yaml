@@ -96,6 +96,8 @@ services:
   kafka:
     image: apache/kafka:4.1.0
     environment:
+      # The outbox stores this id, so it must not change. `brewctl dev` passes its own.
+      CLUSTER_ID: ${BREW_KAFKA_CLUSTER_ID:-5L6g3nShT-eMCtK--X86sw}
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@localhost:9093

@@ -1,5 +1,6 @@
 """Tests `brewctl dev`. The manual's suite covers its usual path, with and without Docker."""
 
+import json
 import os
 import pty
 import shlex
@@ -87,7 +88,8 @@ def test_reset_keeps_the_data_of_given_servers(app: Application, terminal: Termi
     command = use_servers(terminal, app)
     app.serve(app.apply)
     app.append(1, 3)
-    terminal.run(f"{command} -- brewctl outbox wait")
+    assert "pass --yes" in terminal.run(f"{command} -- true", status=1)
+    terminal.run(f"{command} --yes -- brewctl outbox wait")
 
     output = terminal.run(f"{command} --reset -- brewctl outbox wait")
 
@@ -95,6 +97,56 @@ def test_reset_keeps_the_data_of_given_servers(app: Application, terminal: Termi
     assert (len(app.applied()), app.stored_offsets(), len(app.requests)) == (3, 3, 3)
     assert app.status()["gaps"] == []
     assert "DATABASE_URL" not in terminal.run("cat .brew/dev.env")
+
+
+def stored_cluster(app: Application) -> object:
+    return app.sql("select kafka_cluster from outbox_control")
+
+
+def test_shared_database_behind_a_tunnel_needs_consent(app: Application, terminal: Terminal) -> None:
+    terminal.callback(terminal.run, "brewctl dev --reset")
+    terminal.environment["DATABASE_URL"] = app.url
+    dev = f"brewctl dev --topic {app.name}"
+    app.append(1, 1)
+    app.run("outbox-publisher --exit-when-drained")
+    real_cluster = stored_cluster(app)
+    app.append(2, 3)
+
+    refusal = terminal.run(f"{dev} -- brewctl outbox wait", status=1)
+    own_cluster = terminal.run("cat .brew/dev.cluster")
+    assert f"belongs to the Kafka cluster {real_cluster}" in refusal and own_cluster in refusal
+
+    # An outbox of version 1.6.0 has no cluster.
+    app.sql("update outbox_control set kafka_cluster = null")
+    assert "pass --yes" in terminal.run(f"{dev} -- brewctl outbox wait", status=1)
+    assert (stored_cluster(app), app.sql("select count(*) from outbox where published_at is null")) == (None, 2)
+
+    terminal.run(f"{dev} --yes -- brewctl outbox wait")
+    app.append(4, 4)
+    terminal.run(f"{dev} --reset -- brewctl outbox wait")
+    assert stored_cluster(app) == own_cluster
+
+
+def test_old_folder_and_another_broker_need_no_operator(app: Application, terminal: Terminal) -> None:
+    terminal.callback(terminal.run, "brewctl dev --reset")
+    terminal.environment["DATABASE_URL"] = app.url
+    dev = f"brewctl dev --topic {app.name}"
+    write = f"""psql "$DATABASE_URL" -c "select outbox_append('ann', '{app.name}', '1')" && brewctl outbox wait"""
+    terminal.run(f"{dev} -- sh -c {shlex.quote(write)}")
+
+    # Version 1.6.0 stored no id in the folder or in the outbox, and its broker had another one.
+    folder = Path(terminal.run("pwd").strip(), ".brew")
+    (folder / "dev.cluster").unlink()
+    state = json.loads((folder / "application/state.json").read_text())
+    del state["cluster_id"]
+    (folder / "application/state.json").write_text(json.dumps(state))
+    app.sql("update outbox_control set kafka_cluster = null")
+
+    terminal.run(f"{dev} -- sh -c {shlex.quote(f'{write} && brewctl outbox verify')}")
+    assert stored_cluster(app) == terminal.run("cat .brew/dev.cluster")
+
+    terminal.run(f"KAFKA_BROKERS={app.environment['KAFKA_BROKERS']} {dev} -- sh -c {shlex.quote(write)}")
+    assert stored_cluster(app) == app.admin.list_topics(timeout=30).cluster_id
 
 
 def test_command_gets_a_plain_url_and_sets_the_exit_code(app: Application, terminal: Terminal) -> None:

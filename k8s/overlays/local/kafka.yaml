@@ -64,6 +64,9 @@ spec:
           image: apache/kafka:4.1.0
           imagePullPolicy: IfNotPresent
           env:
+            # The outboxes store this id, so it must not change. Older volumes have it as the image's default.
+            - name: CLUSTER_ID
+              value: 5L6g3nShT-eMCtK--X86sw
             # Setting any of these variables discards the image's default configuration, so all are listed.
             - name: KAFKA_NODE_ID
               value: "1"

@@ -1,6 +1,7 @@
 //! `brewctl dev`, which runs Brew around the user's own application (docs/outbox/develop.md).
 
 mod addresses;
+mod binding;
 mod children;
 mod handler;
 mod programs;
@@ -32,10 +33,11 @@ use crate::{
     profile::kafka_options,
 };
 use addresses::{APPLICATION, Addresses};
+use binding::Binding;
 use children::Children;
 use handler::{Handler, Reader};
 use programs::Programs;
-use servers::Given;
+use servers::{Consent, Given};
 use workspace::{CONSOLE_URL, Workspace};
 
 pub use workspace::Running;
@@ -74,7 +76,8 @@ pub struct Args {
     /// First delete the data of the servers that this command has started. Without --topic, do only that.
     #[arg(long)]
     reset: bool,
-    /// Use a server that is not on this machine without asking.
+    /// Use a server that is not on this machine without asking. With local servers, take over an outbox in DATABASE_URL
+    /// that has used another Kafka.
     #[arg(long)]
     yes: bool,
     /// The application, after `--`. Brew stops when it exits, with the same exit code.
@@ -98,9 +101,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
     let workspace = Workspace::open()?;
     let given = Given::from_environment(&workspace)?;
-    if !args.topic.is_empty() && !args.yes {
-        given.confirm_remote().await?;
-    }
+    let consent = if args.topic.is_empty() { Consent::None } else { given.consent(args.yes).await? };
 
     let stop = CancellationToken::new();
     let _signals = cancel_on_signal(stop.clone())?;
@@ -115,7 +116,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     // A server's start is never cancelled, because the server could then be running without a record of it.
     let result = match servers::start(&workspace, &given, args.schema.as_deref(), &stop).await {
         Ok(addresses) => {
-            let serving = serve(&args, &handlers, &watched, &addresses, &workspace, &mut children);
+            let serving = serve(&args, &handlers, &watched, &addresses, &workspace, consent, &mut children);
             stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::from(INTERRUPTED)))
         }
         Err(error) => Err(error),
@@ -146,8 +147,11 @@ async fn serve(
     watched: &[Reader],
     addresses: &Addresses,
     workspace: &Workspace,
+    consent: Consent,
     children: &mut Children,
 ) -> anyhow::Result<ExitCode> {
+    let binding = Binding::check(addresses, &workspace.cluster_id, consent).await?;
+
     let consumer = handlers.first().map(|handler| &handler.consumer);
     let consumer =
         consumer.or(watched.first().map(|reader| &reader.consumer)).map_or(APPLICATION, String::as_str);
@@ -158,6 +162,9 @@ async fn serve(
 
     let programs = Programs { addresses, token: &token };
     programs.migrate().await?;
+    if let Some(binding) = binding {
+        binding.store().await?;
+    }
     create_missing_topics(&addresses.brokers.value, &args.topic).await?;
     for reader in watched {
         watch(reader, &args.ignore_type, addresses).await.context("--watch")?;

@@ -21,6 +21,16 @@ pub(super) struct Given {
     remote_hosts: Vec<String>,
 }
 
+/// What the user has agreed to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Consent {
+    None,
+    /// A script may always pass `--yes` for a remote server, so this never takes an outbox from another cluster.
+    ToRemoteServers,
+    /// `--yes`, with only local servers.
+    ToAnyOutbox,
+}
+
 impl Given {
     pub(super) fn from_environment(workspace: &Workspace) -> anyhow::Result<Self> {
         let database = workspace.given("DATABASE_URL");
@@ -37,9 +47,12 @@ impl Given {
     }
 
     /// Asks on every start, because a receiver would also take events from the consumer's real replicas.
-    pub(super) async fn confirm_remote(&self) -> anyhow::Result<()> {
+    pub(super) async fn consent(&self, has_yes: bool) -> anyhow::Result<Consent> {
         if self.remote_hosts.is_empty() {
-            return Ok(());
+            return Ok(if has_yes { Consent::ToAnyOutbox } else { Consent::None });
+        }
+        if has_yes {
+            return Ok(Consent::ToRemoteServers);
         }
 
         note(format_args!(
@@ -53,7 +66,7 @@ impl Given {
 
         let answer = answer.unwrap_or_default().trim().to_lowercase();
         ensure!(answer == "y" || answer == "yes", "nothing was changed");
-        Ok(())
+        Ok(Consent::ToRemoteServers)
     }
 }
 
@@ -101,14 +114,11 @@ pub(super) async fn start(
         Some(brokers) => Address::given("kafka", "KAFKA_BROKERS", brokers),
         None => {
             let port = workspace.previous_port("KAFKA_BROKERS");
-            let server = own::start_kafka(&workspace.profile, has_docker, port).await?;
+            let server =
+                own::start_kafka(&workspace.profile, has_docker, port, &workspace.cluster_id).await?;
             Address::own("kafka", server.brokers, &server.what)
         }
     };
-
-    if brokers.is_own && !database.is_own {
-        note("warning: the pending events of DATABASE_URL go to this local Kafka, and to no other");
-    }
     Ok(Addresses { database, brokers })
 }
 

@@ -56,6 +56,8 @@ pub(super) struct Workspace {
     /// A shell script that exports the variables. It survives a reset, so that other terminals keep valid values.
     pub(super) variables_file: PathBuf,
     pub(super) children_file: PathBuf,
+    /// The id of this folder's broker. It survives a reset, so that an outbox in the user's database stays usable.
+    pub(super) cluster_id: String,
     /// The variables of the last run.
     previous: BTreeMap<String, String>,
     _lock: File,
@@ -91,6 +93,7 @@ impl Workspace {
             previous: read_variables(&variables_file),
             variables_file,
             children_file: root.join("dev.pids"),
+            cluster_id: read_or_create_cluster_id(&root.join("dev.cluster"))?,
             _lock: lock,
         })
     }
@@ -149,6 +152,18 @@ impl Workspace {
         let file = File::open(&self.variables_file)?;
         Ok(tokio::task::spawn_blocking(|| file.lock().map(|()| file)).await??)
     }
+}
+
+/// A new id has the form of Kafka's own ids, which are 22 characters of URL-safe Base64.
+fn read_or_create_cluster_id(path: &Path) -> anyhow::Result<String> {
+    let stored = std::fs::read_to_string(path).unwrap_or_default();
+    if !stored.trim().is_empty() {
+        return Ok(stored.trim().to_owned());
+    }
+
+    let id = format!("brew-dev-{:.12}A", Uuid::new_v4().simple().to_string());
+    std::fs::write(path, &id).with_context(|| format!("failed to write {}", path.display()))?;
+    Ok(id)
 }
 
 /// A copy of the folder names the original's data and processes, which it must neither use nor delete.

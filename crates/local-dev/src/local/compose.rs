@@ -62,6 +62,7 @@ pub(crate) async fn up<const N: usize>(
     service: &str,
     ports: [(&str, &str); N],
     preferred_port: Option<u16>,
+    other_variable: Option<(&str, &str)>,
 ) -> anyhow::Result<[u16; N]> {
     let mut host_ports = [0; N];
     for (port, (container_port, _)) in host_ports.iter_mut().zip(ports) {
@@ -73,6 +74,7 @@ pub(crate) async fn up<const N: usize>(
     let variables = ports.iter().zip(host_ports).map(|((_, variable), port)| (*variable, port.to_string()));
     let output = docker(profile, &["up", "--detach", "--wait", service])
         .envs(variables)
+        .envs(other_variable)
         .output()
         .await
         .context("failed to run docker compose")?;
@@ -111,7 +113,7 @@ pub(crate) async fn delete(profile: &Profile, state: &State) -> anyhow::Result<(
 }
 
 /// The command has its own process group, so that a second Ctrl-C does not interrupt the clean-up.
-async fn run(profile: &Profile, arguments: &[&str]) -> anyhow::Result<()> {
+pub(super) async fn run(profile: &Profile, arguments: &[&str]) -> anyhow::Result<()> {
     let output =
         docker(profile, arguments).process_group(0).output().await.context("failed to run docker compose")?;
     ensure!(output.status.success(), "docker compose {} failed", arguments.join(" "));

@@ -26,7 +26,7 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
     }
     note("jaeger: docker compose up ...");
     let ports = [("16686", "BREW_JAEGER_PORT"), ("4317", "BREW_OTLP_PORT")];
-    let [ui, otlp] = compose::up(profile, "jaeger", ports, None).await?;
+    let [ui, otlp] = compose::up(profile, "jaeger", ports, None, None).await?;
     Ok(Jaeger {
         url: format!("http://127.0.0.1:{ui}"),
         otlp: format!("http://127.0.0.1:{otlp}"),

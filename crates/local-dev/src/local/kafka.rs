@@ -24,13 +24,16 @@ use crate::profile::{Profile, kafka_options};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const PROPERTIES: &str = "kafka.properties";
+/// The only file of a broker's data that has the cluster id.
+const METADATA: &str = "kafka/meta.properties";
+const METADATA_IN_DOCKER: &str = "/var/lib/kafka/data/meta.properties";
 /// The name of the broker's log file in the profile's folder.
 pub(super) const LOG: &str = "kafka.log";
 
 /// The ways to start Kafka, in order of preference.
 const KINDS: [&str; 3] = ["compose", "jars", "embedded"];
 
-/// A fixed cluster id, in the format of `kafka-storage.sh random-uuid`. A local cluster does not need a unique one.
+/// The cluster id of `brewctl local`'s broker from jars, in the format of `kafka-storage.sh random-uuid`.
 const CLUSTER_ID: &str = "QnJld0xvY2FsS2Fma2EwMQ";
 
 /// JVM flags for a fast start.
@@ -54,9 +57,9 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
     let mut reasons = Vec::new();
     for kind in KINDS.iter().filter(|kind| requested.as_deref().is_none_or(|wanted| wanted == **kind)) {
         let attempt = match (*kind, docker) {
-            ("compose", Ok(())) => in_docker(profile, None).await,
+            ("compose", Ok(())) => in_docker(profile, None, None).await,
             ("compose", Err(why)) => Err(anyhow::anyhow!("{why}")),
-            ("jars", _) => from_jars(profile, None).await,
+            ("jars", _) => from_jars(profile, None, CLUSTER_ID).await,
             _ => embedded(profile).await,
         };
         match attempt {
@@ -105,14 +108,43 @@ pub(crate) async fn refuse_existing_topics(kafka: &Kafka) -> anyhow::Result<()> 
     Ok(())
 }
 
-pub(super) async fn in_docker(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Kafka> {
+/// Stops the broker, and gives its data another cluster id. Its topics stay. This works because it has no peers.
+pub(super) async fn change_cluster_id(profile: &Profile, kafka: &Kafka, id: &str) -> anyhow::Result<()> {
+    const KEY: &str = "cluster.id=";
+    stop(profile, kafka).await?;
+
+    let file = profile.folder().join(METADATA);
+    if matches!(kafka.how, KafkaKind::Compose) {
+        let script =
+            format!("[ ! -e {METADATA_IN_DOCKER} ] || sed -i 's/^{KEY}.*/{KEY}{id}/' {METADATA_IN_DOCKER}");
+        compose::run(profile, &["run", "--rm", "-T", "--entrypoint", "sh", "kafka", "-c", &script]).await?;
+    } else if file.exists() {
+        let text = std::fs::read_to_string(&file)?;
+        let others: Vec<&str> = text.lines().filter(|line| !line.starts_with(KEY)).collect();
+        std::fs::write(&file, format!("{}\n{KEY}{id}\n", others.join("\n")))?;
+    }
+    Ok(())
+}
+
+/// Without `cluster_id`, the broker has the id that its Compose file names.
+pub(super) async fn in_docker(
+    profile: &Profile,
+    preferred_port: Option<u16>,
+    cluster_id: Option<&str>,
+) -> anyhow::Result<Kafka> {
     note("kafka: docker compose up ...");
-    let [port] = compose::up(profile, "kafka", [("9094", "BREW_KAFKA_PORT")], preferred_port).await?;
+    let variable = cluster_id.map(|id| ("BREW_KAFKA_CLUSTER_ID", id));
+    let [port] =
+        compose::up(profile, "kafka", [("9094", "BREW_KAFKA_PORT")], preferred_port, variable).await?;
     let brokers = format!("127.0.0.1:{port}");
     Ok(Kafka { brokers, what: "Apache Kafka in Docker".to_owned(), how: KafkaKind::Compose })
 }
 
-pub(super) async fn from_jars(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Kafka> {
+pub(super) async fn from_jars(
+    profile: &Profile,
+    preferred_port: Option<u16>,
+    cluster_id: &str,
+) -> anyhow::Result<Kafka> {
     let jars = jars::get().await?;
     let folder = profile.folder();
     std::fs::create_dir_all(&folder)?;
@@ -129,8 +161,8 @@ pub(super) async fn from_jars(profile: &Profile, preferred_port: Option<u16>) ->
     let advertised = std::env::var("BREW_KAFKA_ADVERTISED").unwrap_or_else(|_| format!("127.0.0.1:{port}"));
     std::fs::write(&properties, server_properties(port, controller, &advertised))?;
     std::fs::write(folder.join("kafka-log4j2.yaml"), LOG4J)?;
-    if !folder.join("kafka/meta.properties").exists() {
-        format_storage(&folder)?;
+    if !folder.join(METADATA).exists() {
+        format_storage(&folder, cluster_id)?;
     }
     let log = folder.join(LOG);
     let flags = if profile.measured { MEASURED } else { QUICK };
@@ -155,9 +187,9 @@ async fn embedded(profile: &Profile) -> anyhow::Result<Kafka> {
     Ok(Kafka { brokers, what, how: KafkaKind::Process(process) })
 }
 
-fn format_storage(folder: &Path) -> anyhow::Result<()> {
+fn format_storage(folder: &Path, cluster_id: &str) -> anyhow::Result<()> {
     let output = java(folder, QUICK)
-        .args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", PROPERTIES])
+        .args(["kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", PROPERTIES])
         .stdin(Stdio::null())
         .output()
         .context("failed to run java")?;
@@ -238,7 +270,7 @@ async fn topics(brokers: &str) -> anyhow::Result<BTreeMap<String, usize>> {
 }
 
 pub(super) async fn delete_topics(brokers: &str) -> anyhow::Result<()> {
-    let specs = TopicNames::SHOP.specs(PARTITIONS, 1);
+    let specs = TopicNames::SHOP.specs(PARTITIONS);
     let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
     Ok(admin::delete(&kafka_options(brokers)?, &names, TIMEOUT).await?)
 }

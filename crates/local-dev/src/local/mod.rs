@@ -19,9 +19,16 @@ use std::{ffi::OsString, path::Path, process::ExitCode};
 use anyhow::Context;
 use clap::Subcommand;
 use nix::sys::statvfs::statvfs;
+use operations::{
+    Database, outbox_move,
+    shop::{DATABASES, SERVICES},
+};
 use telemetry::output::{line, note};
 
-use crate::{interrupt::Interrupt, profile::Profile};
+use crate::{
+    interrupt::Interrupt,
+    profile::{Profile, kafka_options},
+};
 use state::{Kafka, KafkaKind, Postgres, PostgresKind};
 
 pub(crate) use compose::has_docker;
@@ -110,6 +117,9 @@ pub async fn up(profile: &Profile) -> anyhow::Result<State> {
         if !profile.measured && state.kafka.as_ref().is_none_or(|previous| previous.brokers != kafka.brokers)
         {
             kafka::refuse_existing_topics(&kafka).await?;
+            if state.kafka.is_some() && state.postgres.is_some() {
+                move_outboxes(&state, &kafka).await?;
+            }
         }
         state.kafka = Some(kafka);
         state.save(profile)?;
@@ -120,6 +130,17 @@ pub async fn up(profile: &Profile) -> anyhow::Result<State> {
     }
     state.describe_narrowly().into_iter().for_each(note);
     Ok(state)
+}
+
+/// The shop's databases outlive a broker of another kind, which has another cluster id.
+async fn move_outboxes(state: &State, kafka: &Kafka) -> anyhow::Result<()> {
+    let Ok(cluster) = outbox_move::cluster_id(&kafka_options(&kafka.brokers)?).await else { return Ok(()) };
+    let decider = database::Decider { who: "brewctl local", why: "" };
+    for name in &DATABASES[..SERVICES.len()] {
+        let outbox = Database::at(&state.database_url(name)?)?;
+        let _may_not_exist_yet = outbox_move::move_outbox(&outbox, &cluster, decider, false).await;
+    }
+    Ok(())
 }
 
 /// Runs `work` on temporary servers. Deletes them afterwards, even if `work` is interrupted.

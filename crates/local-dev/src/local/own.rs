@@ -45,19 +45,26 @@ pub(crate) async fn start_kafka(
     profile: &Profile,
     has_docker: bool,
     port: Option<u16>,
+    cluster_id: &str,
 ) -> anyhow::Result<Kafka> {
     let mut state = State::load(profile)?.unwrap_or_default();
+    let was_in_docker = state.kafka.as_ref().map(|last| matches!(last.how, KafkaKind::Compose));
+    let in_docker = uses_docker(was_in_docker, has_docker, "BREW_KAFKA", "jars")?;
+    if let Some(last) = state.kafka.as_ref().filter(|_| state.cluster_id.as_deref() != Some(cluster_id)) {
+        kafka::change_cluster_id(profile, last, cluster_id).await?;
+    }
+
     if !state.kafka_process().is_some_and(Process::alive) {
-        let was_in_docker = state.kafka.as_ref().map(|last| matches!(last.how, KafkaKind::Compose));
-        state.kafka = Some(match uses_docker(was_in_docker, has_docker, "BREW_KAFKA", "jars")? {
+        state.kafka = Some(match in_docker {
             true => {
                 compose::use_bundled_file(profile)?;
-                kafka::in_docker(profile, port)
+                kafka::in_docker(profile, port, Some(cluster_id))
                     .await
                     .context("set BREW_KAFKA=jars to start Kafka without Docker")?
             }
-            false => kafka::from_jars(profile, port).await?,
+            false => kafka::from_jars(profile, port, cluster_id).await?,
         });
+        state.cluster_id = Some(cluster_id.to_owned());
         state.save(profile)?;
     }
 

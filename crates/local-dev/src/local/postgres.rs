@@ -104,7 +104,8 @@ pub(crate) async fn refuse_existing_databases(postgres: &Postgres) -> anyhow::Re
 
 pub(super) async fn in_docker(profile: &Profile, preferred_port: Option<u16>) -> anyhow::Result<Postgres> {
     note("postgres: docker compose up ...");
-    let [port] = compose::up(profile, "postgres", [("5432", "BREW_POSTGRES_PORT")], preferred_port).await?;
+    let [port] =
+        compose::up(profile, "postgres", [("5432", "BREW_POSTGRES_PORT")], preferred_port, None).await?;
     let url = format!("postgres://{USER}:{USER}@127.0.0.1:{port}/postgres");
     Ok(Postgres { url, what: "PostgreSQL in Docker".to_owned(), how: PostgresKind::Compose })
 }

@@ -23,6 +23,9 @@ pub struct State {
     pub(crate) kafka: Option<Kafka>,
     #[serde(default)]
     pub(crate) jaeger: Option<Jaeger>,
+    /// The id in the data of the broker of `brewctl dev`. Version 1.6.0 did not store it.
+    #[serde(default)]
+    pub(crate) cluster_id: Option<String>,
     /// Whether `DATABASE_URL` and `KAFKA_BROKERS` have replaced the state file's addresses.
     #[serde(skip)]
     pub from_environment: bool,
@@ -113,6 +116,7 @@ impl State {
             postgres: Some(Postgres { url, what: what("DATABASE_URL"), how: PostgresKind::Given }),
             kafka: Some(Kafka { brokers, what: what("KAFKA_BROKERS"), how: KafkaKind::Given }),
             jaeger: None,
+            cluster_id: None,
             from_environment: true,
         })
     }
