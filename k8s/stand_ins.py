@@ -131,9 +131,10 @@ class StandIns:
             name, resources = user["metadata"]["name"], defaultdict(list)
             for acl in user["spec"]["authorization"]["acls"]:
                 resource = acl["resource"]
-                pattern = resource["patternType"].replace("prefix", "prefixed")
+                pattern = resource.get("patternType", "literal").replace("prefix", "prefixed")
                 options = (f"--resource-pattern-type={pattern}", *(f"--operation={one}" for one in acl["operations"]))
-                resources[options].append(f"--{resource['type'].replace('Id', '-id')}={resource['name']}")
+                option = f"--{resource['type'].replace('Id', '-id')}"
+                resources[options].append(f"{option}={resource['name']}" if "name" in resource else option)
             for options, names in resources.items():
                 tool("acls", "--add", f"--allow-principal=User:{name}", *options, *names)
             login = f"--add-config=SCRAM-SHA-512=[password={self.passwords[name]}]"

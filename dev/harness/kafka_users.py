@@ -42,6 +42,8 @@ def create_users(admin: AdminClient, passwords: dict[str, str]) -> None:
 
 def _binding(user: str, rule: dict[str, Any], operation: str) -> AclBinding:
     resource = rule["resource"]
+    if resource["type"] == "cluster":
+        resource = {"type": "broker", "name": "kafka-cluster"}
     return AclBinding(
         ResourceType[_constant_name(resource["type"])],
         resource["name"],

@@ -29,7 +29,7 @@ pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
 }
 
 /// Creates a topic unless it exists. The topic gets `kafka.partitions` partitions and a week's retention. Its
-/// replication factor is the number of brokers, up to 3.
+/// replication factor is the number of brokers, up to 3, or the cluster's default if that is higher.
 ///
 /// # Errors
 /// Returns an error if the broker is unreachable or refuses to create the topic.

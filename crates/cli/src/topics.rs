@@ -3,18 +3,16 @@
 use std::{process::ExitCode, time::Duration};
 
 use database::urls::url_from_environment;
-use events::topic::dead_letter;
 use local_dev::{arguments::topic_name, dev::Running, profile::kafka_options};
-use messaging::{Error, KafkaOptions, admin};
+use messaging::{Error, KafkaOptions};
 use operations::topics::TopicNames;
 use telemetry::output::{line, note};
 use tokio::time::Instant;
 
 use crate::selection::{Target, refuse_fallback};
 
-/// The pause between attempts while no broker is reachable.
+/// The pause between attempts while brokers are missing.
 const PAUSE: Duration = Duration::from_secs(1);
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_BROKERS: &str = "127.0.0.1:9092";
 
 #[derive(clap::Args)]
@@ -36,18 +34,18 @@ pub(crate) struct Args {
     /// repeated.
     #[arg(long, value_parser = topic_name)]
     outbox: Vec<String>,
-    /// Partitions per topic, 6 by default. Must match `kafka.partitions` in the services and publishers.
+    /// Partitions per new topic, 6 by default. `brewctl outbox repartition` changes an existing topic.
     #[arg(long, env = "BREW__KAFKA__PARTITIONS")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: Option<u16>,
-    /// Replication factor, at most the number of brokers. The default is the number of brokers, up to 3.
-    /// min.insync.replicas is set to one less than the replication factor, but to at least 1.
+    /// Replication factor. The default is the number of brokers, up to 3, or the cluster's default if that is higher.
+    /// min.insync.replicas is one less, or the cluster's default if that is higher.
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=10))]
     replication: Option<i32>,
-    /// Do not check the partition counts of existing event and dead letter topics.
-    #[arg(long)]
-    skip_existing: bool,
-    /// How long to wait for Kafka to become reachable.
+    /// Has no effect, because existing topics are always accepted.
+    #[arg(long = "skip-existing", hide = true)]
+    _skip_existing: bool,
+    /// How long to wait for Kafka's brokers.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     wait: Duration,
 }
@@ -90,25 +88,10 @@ impl Args {
         note(format_args!("using the Kafka at {brokers}"));
         kafka_options(&brokers)
     }
-
-    async fn create(&self, kafka: &KafkaOptions, names: &TopicNames<'_>) -> Result<Vec<String>, Error> {
-        let mut events = names.events.to_vec();
-        let mut consumers = names.consumers.to_vec();
-        if self.skip_existing {
-            let existing = admin::topics(kafka, LIST_TIMEOUT).await?;
-            events.retain(|topic| !existing.contains_key(*topic));
-            consumers.retain(|(topic, consumer)| !existing.contains_key(&dead_letter(topic, consumer)));
-        }
-
-        let wanted = TopicNames { events: &events, consumers: &consumers, outboxes: names.outboxes };
-        let partitions = self.partitions.map_or(kafka.partitions, usize::from);
-        operations::topics::create(kafka, &wanted, partitions, self.replication).await
-    }
 }
 
-/// Creates the missing topics. Fails if Kafka stays unreachable or rejects a request, or if an existing topic has a
-/// different number of partitions. The command never changes a topic's partition count. docs/operations/runbook.md
-/// describes how to change it.
+/// Creates the missing topics, and changes no other. Fails if brokers stay away, if Kafka rejects a request, or if a
+/// progress topic has the wrong number of partitions.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let kafka = args.kafka()?;
     let events = Vec::from_iter(args.topic.iter().map(String::as_str));
@@ -126,9 +109,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         TopicNames { events: &events, consumers: &pairs, outboxes: &outboxes }
     };
 
+    let partitions = args.partitions.map_or(kafka.partitions, usize::from);
     let deadline = Instant::now() + args.wait;
     loop {
-        match args.create(&kafka, &names).await {
+        match operations::topics::create(&kafka, &names, partitions, args.replication).await {
             Ok(lines) => {
                 lines.into_iter().for_each(line);
                 if is_shop {
@@ -138,6 +122,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             }
             Err(Error::BrokerAway(address)) if Instant::now() + PAUSE < deadline => {
                 note(format_args!("waiting for a broker at {address} ..."));
+            }
+            Err(error @ Error::TooFewBrokers { .. }) if Instant::now() + PAUSE < deadline => {
+                note(format_args!("waiting: {error}"));
             }
             Err(error) => return Err(error.into()),
         }

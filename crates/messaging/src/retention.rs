@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
 
 use rdkafka::admin::{AdminOptions, ConfigResource, OwnedResourceSpecifier, ResourceSpecifier};
 
-use crate::{Error, KafkaOptions, plain_client::admin_client};
+use crate::{Error, KafkaOptions, plain_client::admin_client, replication::MIN_IN_SYNC};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -42,6 +42,8 @@ pub struct TopicSettings {
     pub max_request_bytes: usize,
     /// `unclean.leader.election.enable`.
     pub has_unclean_elections: bool,
+    /// `min.insync.replicas`, unless the broker hides it.
+    pub min_in_sync: Option<u64>,
 }
 
 /// Reads the settings of `topic`, which needs the DescribeConfigs ACL.
@@ -63,6 +65,7 @@ pub async fn topic_settings(
             time_limit,
             max_request_bytes: max_request_bytes.map_or(usize::MAX, |bytes| bytes as usize),
             has_unclean_elections: value(topic, "unclean.leader.election.enable") == Ok("true"),
+            min_in_sync: limit(MIN_IN_SYNC),
         })
     };
     let mut found = describe(options, &[topic.to_owned()], timeout, read).await?;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use rdkafka::{
-    admin::{AdminClient, AdminOptions, ResourceSpecifier},
+    admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier},
     client::Client,
     error::{KafkaResult, RDKafkaErrorCode},
 };
@@ -15,16 +15,17 @@ use crate::{
     client_log::LogContext,
     native::{self, Creation, NewTopic, TopicRefusal},
     plain_client::admin_client,
+    replication::{MIN_IN_SYNC, Replication},
 };
 
 const SEGMENT: &str = "segment.ms";
-const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// The settings to leave to the broker, in the order of preference.
 const OMISSIONS: [&[&str]; 3] = [&[SEGMENT], &[MIN_IN_SYNC], &[SEGMENT, MIN_IN_SYNC]];
 
 /// One week, which is Apache Kafka's default. Kafka deletes only whole segments, so a longer value keeps records
 /// longer. That is safe, because the inbox reads the actual value, but it can stop the inbox from being pruned.
 const SEGMENT_MS: &str = "604800000";
+const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 
 /// The size limit of a dead-letter topic is raised by this many bytes, so that a record of maximum size still fits
 /// after the dead-letter headers are added.
@@ -35,11 +36,12 @@ pub(crate) const EXTRA_BYTES: usize = 64 * 1024;
 pub struct TopicSpec {
     /// The topic's name.
     pub name: String,
-    /// The partition count, which must not change after the topic is created.
+    /// The partition count.
     pub partitions: usize,
     /// The replication factor.
     pub replication: i32,
     /// `min.insync.replicas`: the number of replicas, including the leader, that must store a record before its ack.
+    /// For a replicated topic, 1 leaves the setting to the cluster, whose default may be hidden and higher.
     pub min_in_sync: i32,
     /// The retention time in milliseconds.
     pub retention_ms: i64,
@@ -52,6 +54,20 @@ pub struct TopicSpec {
 }
 
 impl TopicSpec {
+    /// A topic with a week's retention.
+    #[must_use]
+    pub fn new(name: String, partitions: usize, replication: Replication) -> Self {
+        Self {
+            name,
+            partitions,
+            replication: replication.factor,
+            min_in_sync: replication.min_in_sync,
+            retention_ms: DEFAULT_RETENTION_MS,
+            extra_bytes: 0,
+            compacted: false,
+        }
+    }
+
     /// Raises the size limit for a dead-letter topic, so that a record of maximum size still fits after the dead-letter
     /// headers are added.
     #[must_use]
@@ -109,7 +125,7 @@ impl<'a> Creator<'a> {
     }
 
     /// The client's destructor waits for its threads.
-    async fn close(self) -> Result<(), Error> {
+    pub(crate) async fn close(self) -> Result<(), Error> {
         Ok(tokio::task::spawn_blocking(move || drop(self.client)).await?)
     }
 
@@ -147,7 +163,9 @@ impl<'a> Creator<'a> {
         let mut configs = BTreeMap::new();
         let mut set = |name: &str, value: &dyn ToString| configs.insert(name.to_owned(), value.to_string());
         set("max.message.bytes", &(self.options.max_message_bytes + spec.extra_bytes));
-        set(MIN_IN_SYNC, &spec.min_in_sync);
+        if spec.min_in_sync > 1 || spec.replication == 1 {
+            set(MIN_IN_SYNC, &spec.min_in_sync);
+        }
         if spec.compacted {
             set("cleanup.policy", &"compact");
             set("min.compaction.lag.ms", &spec.retention_ms);
@@ -158,6 +176,24 @@ impl<'a> Creator<'a> {
 
         let partitions = i32::try_from(spec.partitions).unwrap_or(i32::MAX);
         NewTopic { name: spec.name.clone(), partitions, replication: spec.replication, configs }
+    }
+
+    /// Returns the broker's refusal of a new topic with `factor` replicas. Creates nothing.
+    pub(crate) async fn try_factor(&self, name: &str, factor: i32) -> Result<Option<TopicRefusal>, Error> {
+        let topic =
+            NewTopic { name: name.to_owned(), partitions: 1, replication: factor, configs: BTreeMap::new() };
+        self.run(move |client, timeout| native::create_topic(client, &topic, Creation::ValidateOnly, timeout))
+            .await
+    }
+
+    /// The creation itself reports any other refusal.
+    pub(crate) async fn require_brokers_for_default(&self, name: &str) -> Result<(), Error> {
+        match self.try_factor(name, -1).await? {
+            Some(TopicRefusal { code: RDKafkaErrorCode::InvalidReplicationFactor, reason }) => {
+                Err(Error::TooFewBrokers { topic: name.to_owned(), reason })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// An existing topic counts as a success.
@@ -188,7 +224,12 @@ impl<'a> Creator<'a> {
 
     /// Returns `None` unless every broker shows its value.
     async fn fetch_lowest_min_in_sync(&self) -> Option<i32> {
-        let ids = self.run(native::broker_ids).await.ok()?;
+        self.broker_configs().await.iter().map(|config| config.number(MIN_IN_SYNC)).min()?
+    }
+
+    /// Returns the settings of each running broker, which needs DescribeConfigs on the cluster.
+    pub(crate) async fn broker_configs(&self) -> Vec<BrokerConfig> {
+        let ids = self.run(native::broker_ids).await.unwrap_or_default();
         // librdkafka accepts only one broker in a request.
         let brokers: Vec<_> = ids.into_iter().map(|id| [ResourceSpecifier::Broker(id)]).collect();
         let options = AdminOptions::new().request_timeout(Some(self.timeout));
@@ -196,11 +237,17 @@ impl<'a> Creator<'a> {
         let requests = brokers.iter().map(|broker| self.client.describe_configs(broker, &options));
         let responses = join_all(requests).await;
 
-        let values = responses.into_iter().map(|response| {
-            let broker = response.ok()?.pop()?.ok()?;
-            broker.get(MIN_IN_SYNC)?.value.as_ref()?.parse().ok()
-        });
-        values.min()?
+        let config = |response: KafkaResult<Vec<_>>| response.ok()?.pop().and_then(Result::ok);
+        responses.into_iter().map(config).map(BrokerConfig).collect()
+    }
+}
+
+/// A broker's settings, unless it has hidden them.
+pub(crate) struct BrokerConfig(Option<ConfigResource>);
+
+impl BrokerConfig {
+    pub(crate) fn number(&self, name: &str) -> Option<i32> {
+        self.0.as_ref()?.get(name)?.value.as_ref()?.parse().ok()
     }
 }
 

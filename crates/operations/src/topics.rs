@@ -6,7 +6,7 @@ use std::time::Duration;
 use events::topic;
 use messaging::{
     KafkaOptions,
-    admin::{self, Created, TopicSpec},
+    admin::{self, Created, Replication, TopicSpec},
 };
 
 use crate::shop::{CONSUMERS, SERVICES};
@@ -14,7 +14,6 @@ use crate::shop::{CONSUMERS, SERVICES};
 /// The default number of partitions per topic. It equals the default of `kafka.partitions` in every service.
 pub const PARTITIONS: usize = 6;
 
-const WEEK_MS: i64 = 7 * 24 * 3600 * 1000;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The topics to create.
@@ -31,18 +30,13 @@ impl TopicNames<'_> {
     /// The coffee shop's topics.
     pub const SHOP: Self = Self { events: &topic::ALL, consumers: &CONSUMERS, outboxes: &SERVICES };
 
-    /// Returns the Kafka settings for each of these topics.
-    pub fn specs(&self, partitions: usize, replication: i32) -> Vec<TopicSpec> {
-        let plain = |name| TopicSpec {
-            name,
-            partitions,
-            replication,
-            // Keep accepting writes while one of a partition's Kafka replicas is down.
-            min_in_sync: (replication - 1).max(1),
-            retention_ms: WEEK_MS,
-            extra_bytes: 0,
-            compacted: false,
-        };
+    /// Returns the Kafka settings for each of these topics, on a single broker.
+    pub fn specs(&self, partitions: usize) -> Vec<TopicSpec> {
+        self.replicated_specs(partitions, Replication::SINGLE)
+    }
+
+    fn replicated_specs(&self, partitions: usize, replication: Replication) -> Vec<TopicSpec> {
+        let plain = |name| TopicSpec::new(name, partitions, replication);
         let events = self.events.iter().map(|name| plain((*name).to_owned()));
         let dead = self
             .consumers
@@ -59,29 +53,36 @@ impl TopicNames<'_> {
 
 /// The shop's event and dead letter topics.
 pub fn topic_specs() -> Vec<TopicSpec> {
-    TopicNames { outboxes: &[], ..TopicNames::SHOP }.specs(PARTITIONS, 1)
+    TopicNames { outboxes: &[], ..TopicNames::SHOP }.specs(PARTITIONS)
 }
 
 /// Creates the topics that do not exist yet. Returns one line per topic, which reports whether it was created or
-/// already existed.
+/// already existed. Only a progress topic must have its usual partition count.
 pub async fn create(
     kafka: &KafkaOptions,
     names: &TopicNames<'_>,
     partitions: usize,
-    replication: Option<i32>,
+    factor: Option<i32>,
 ) -> Result<Vec<String>, messaging::Error> {
-    let replication = match replication {
-        Some(given) => given,
-        None => admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32,
-    };
-    let specs = names.specs(partitions, replication);
+    let existing = admin::topics(kafka, TIMEOUT).await?;
+    let mut specs = names.specs(partitions);
+    if let Some(missing) = specs.iter().find(|spec| !existing.contains_key(&spec.name)) {
+        let replication = Replication::choose(kafka, &missing.name, factor).await?;
+        specs = names.replicated_specs(partitions, replication);
+    }
+
     let found = admin::create(kafka, &specs, TIMEOUT).await?;
-    let describe = |(spec, found): (&TopicSpec, Created)| {
-        let what = match found {
-            Created::New => format!("created with replication factor {replication}"),
-            Created::Existed => "already exists".to_owned(),
-        };
-        format!("{:<42} {} partitions, {what}", spec.name, spec.partitions)
+    let describe = |(spec, found): (TopicSpec, Created)| {
+        let TopicSpec { name, partitions, replication, compacted: is_progress, .. } = spec;
+        match found {
+            Created::New => Ok(format!(
+                "{name:<42} {partitions} partitions, created with replication factor {replication}"
+            )),
+            Created::Existed(found) if is_progress && found != partitions => {
+                Err(messaging::Error::PartitionCount { topic: name, found, declared: partitions })
+            }
+            Created::Existed(found) => Ok(format!("{name:<42} {found} partitions, already exists")),
+        }
     };
-    Ok(specs.iter().zip(found).map(describe).collect())
+    specs.into_iter().zip(found).map(describe).collect()
 }

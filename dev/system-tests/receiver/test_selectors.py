@@ -135,8 +135,9 @@ def test_doctor_warns_of_a_neighbour_that_a_slot_may_be_streaming(app: Applicati
 
 def test_existing_topic_can_have_another_partition_count(app: Application) -> None:
     topics = f"brewctl topics --topic {app.name} --consumer {app.name} --partitions 2"
-    assert f"{app.name}.dlq" in app.run(f"{topics} --skip-existing")
-    app.run(topics, status=1)
+    printed = app.run(topics)
+    assert "6 partitions, already exists" in printed and "2 partitions, created" in printed
+    assert app.run(f"{topics} --skip-existing").count("already exists") == 2
 
 
 @pytest.mark.parametrize("topics", ['["{}"]', '"{}"'], ids=["list", "text"])

@@ -26,7 +26,7 @@
 
 {{- $topics := .Values.topics | default dict }}
 {{- if $topics.create }}
-  {{- $args := concat (list "topics" "--skip-existing") ($topics.args | default list) }}
+  {{- $args := concat (list "topics") ($topics.args | default list) }}
   {{- range $topics.create }}{{ $args = append $args (print "--topic=" .) }}{{ end }}
   {{- range $name, $consumer := $consumers }}
     {{- range .topics }}{{ $args = append $args (printf "--consumer=%s:%s" ($consumer.consumer | default $name) .) }}{{ end }}

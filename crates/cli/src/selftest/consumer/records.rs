@@ -92,9 +92,8 @@ impl Topic {
             topic::is_name(&dead_letters),
             "--topic and --consumer must be valid in a topic name"
         );
-        let partitions = admin::topics(kafka, TIMEOUT).await?.get(name).copied().unwrap_or(1);
         let names = TopicNames { events: &[name], consumers: &[(name, consumer)], outboxes: &[] };
-        operations::topics::create(kafka, &names, partitions, None).await?;
+        operations::topics::create(kafka, &names, 1, None).await?;
         Ok(Self { name: name.to_owned(), dead_letters, kafka: kafka.clone(), payload: payload.to_owned() })
     }
 
