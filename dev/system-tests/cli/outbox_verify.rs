@@ -3,9 +3,14 @@
 
 use std::time::Duration;
 
-use messaging::admin::{self, TopicSpec};
+use messaging::{
+    Headers, Record,
+    admin::{self, TopicSpec},
+    producer::Producer,
+};
 use serde_json::{Value, json};
 use testkit::TestDatabase;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::harness::BREW;
@@ -90,6 +95,62 @@ async fn verify_prints_a_republish_command_for_exactly_the_lost_and_altered_even
 }
 
 #[tokio::test]
+async fn verify_and_find_follow_keys_across_cuts() {
+    let (outbox, kafka) = (Outbox::new().await, testkit::kafka());
+    let append =
+        format!("select outbox_append('key-' || n, '{}', '1') from generate_series(1, 40) n", outbox.topic);
+    outbox.database.execute(&append).await;
+    outbox.drain().await;
+    for count in [9, 12] {
+        let (code, output) =
+            outbox.brew(&format!("outbox repartition --topic {} --partitions {count}", outbox.topic)).await;
+        assert_eq!(code, Some(0), "{output}");
+        outbox.database.execute(&append).await;
+        outbox.drain().await;
+    }
+
+    // A frozen publisher wakes, and sends the second round by the first layout.
+    let records = testkit::read(&outbox.topic).await;
+    let second_round = records.iter().filter(|record| (41..=80).contains(&record.outbox_id().unwrap()));
+    let late = second_round.map(|record| {
+        let copy = |headers: Headers, name| headers.with(name, record.header(name).unwrap());
+        let headers =
+            [events::header::EVENT_ID, events::header::OUTBOX_ID].into_iter().fold(Headers::default(), copy);
+        let partition = Some(kafka.partitioner().partition_of(&record.key, kafka.partitions));
+        Record { partition, ..Record::new(&outbox.topic, &record.key, &record.payload, headers) }
+    });
+    let mut producer = Producer::connect(&kafka, "frozen", TIMEOUT).await.unwrap();
+    producer.send(late.collect(), Instant::now() + TIMEOUT).await;
+    assert_eq!(testkit::read(&outbox.topic).await.len(), 160);
+    assert_eq!(outbox.verify("").await, (Some(0), json!([120, 0, 0, 0])));
+
+    let partitions =
+        |key: &String| [6, 9, 12].map(|count| kafka.partitioner().partition_of(key.as_bytes(), count));
+    let returns =
+        |key: &String| matches!(partitions(key), [first, second, third] if first != second && first == third);
+    let key = (1..=40).map(|number| format!("key-{number}")).find(returns).unwrap();
+    let (_, found) = outbox.brew(&format!("outbox find {key} --json")).await;
+    assert_eq!(found.matches(&format!("\"{}/", outbox.topic)).count(), 4, "{found}");
+}
+
+#[tokio::test]
+async fn verify_reports_a_key_that_changed_its_partition_without_a_cut() {
+    let (outbox, kafka) = (Outbox::new().await, testkit::kafka());
+    outbox.append(5).await;
+    outbox.drain().await;
+    admin::add_partitions(&kafka, &outbox.topic, 9).await.unwrap();
+    outbox.database.execute("update outbox_topics set partitions = 9").await;
+    outbox.append(5).await;
+    outbox.drain().await;
+
+    let partition = |key: &String, count| kafka.partitioner().partition_of(key.as_bytes(), count);
+    let keys = (0..5).map(|number| format!("book-{number}"));
+    let moved = keys.filter(|key| partition(key, 6) != partition(key, 9)).count();
+    assert_eq!(outbox.verify("").await.1, json!([10, 0, 0, moved]));
+    assert!(outbox.brew("outbox verify").await.1.contains("changed its partition without"));
+}
+
+#[tokio::test]
 async fn verify_passes_on_a_healthy_outbox_while_events_are_being_appended_and_published() {
     let (outbox, stop) = (Outbox::new().await, CancellationToken::new());
     let (options, mode) = (testkit::relay_options(), relay::Mode::Forever);
@@ -123,7 +184,8 @@ async fn verify_skips_rows_that_were_published_before_brew_took_over_the_table()
         outbox.topic
     );
     outbox.database.execute(&old).await;
-    outbox::install::adopt::adopt(&outbox.database.client().await, "loans").await.unwrap();
+    let layouts = outbox::kafka::Inherited::default();
+    outbox::install::adopt::adopt(&outbox.database.client().await, "loans", &layouts).await.unwrap();
     assert_eq!(outbox.verify("").await, (Some(2), json!([0, 0, 1, 0])));
     outbox.drain().await;
     outbox.lose(1).await;

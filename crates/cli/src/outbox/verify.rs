@@ -118,9 +118,18 @@ fn show(report: &Report, republish: Option<String>) {
     }
     line(format_args!("inversions   {}", report.inversions));
     for row in report.inverted_rows.iter().take(LISTED) {
-        line(format_args!("  row {} first appears after row {}", row.outbox_id, row.after));
+        let (id, newer) = (row.outbox_id, row.after);
+        match row.moved {
+            true => line(format_args!(
+                "  row {id} is in another partition than row {newer}, which can overtake it"
+            )),
+            false => line(format_args!("  row {id} first appears after row {newer}")),
+        }
     }
-    if report.inversions > 0 {
+    if report.moved > 0 {
+        line("  a key has changed its partition without `brewctl outbox repartition`");
+    }
+    if report.inversions > report.moved {
         line(
             "  skip-head, republishing a lost event, and writers that do not lock their aggregate cause these",
         );

@@ -1,5 +1,6 @@
 //! The result of a search.
 
+use outbox::kafka::StoredTopic;
 use serde::{Serialize, Serializer};
 use uuid::Uuid;
 
@@ -51,7 +52,7 @@ pub struct Event {
     pub headers: String,
     /// The trace id, if the event's trace is sampled.
     pub trace_id: Option<String>,
-    /// The position of each of the event's Kafka records, as `topic/partition/offset`. All but the first are
+    /// The position of each of the event's Kafka records, as `topic/partition/offset`. All but one are
     /// duplicates.
     pub records: Vec<String>,
     /// The outcome at each consumer of the topic.
@@ -60,6 +61,9 @@ pub struct Event {
     /// The row's publish time. For an unpublished row, this is the creation time.
     #[serde(skip)]
     pub(super) unix_ms: i64,
+    /// The topic's layout in the row's outbox.
+    #[serde(skip)]
+    pub(super) layout: Option<StoredTopic>,
 }
 
 /// The outcome of an event at one consumer, in the words that docs/operations/console.md gives for a search's JSON.

@@ -1,5 +1,5 @@
-//! Finds each event's Kafka records. It reads only the partition of the event's key, and only the offsets near the time
-//! at which the row was published.
+//! Finds each event's Kafka records. It reads only the partitions that the event's key has had, and only the offsets
+//! near the time at which the row was published.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use events::header;
 use messaging::{KafkaOptions, Offsets, group::Group, reader::RangeReader};
 
 use super::{Event, Search};
-use crate::Result;
+use crate::{Result, stored_kafka::partitions_of_key};
 
 /// The search asks Kafka for the offset at the row's publish time. It then reads this many offsets on each side of that
 /// offset.
@@ -43,21 +43,23 @@ pub(super) async fn add(kafka: &KafkaOptions, search: &mut Search) -> Result<()>
 /// Returns the offset ranges in which to search for `events`. The ranges are sorted and do not overlap.
 async fn windows(kafka: &KafkaOptions, events: &[Event]) -> Result<Vec<Window>> {
     let (client, mut windows) = (Group::new(kafka, "brew-reader")?, Vec::new());
-    for Event { topic, aggregate_id, unix_ms, .. } in
+    for Event { topic, aggregate_id, unix_ms, layout, .. } in
         events.iter().filter(|one| events::topic::is_name(&one.topic))
     {
         let topics = std::slice::from_ref(topic);
         let (starts, published, ends) =
             tokio::try_join!(client.starts(topics), client.at_time(topics, *unix_ms), client.ends(topics))?;
-        let partition =
-            kafka.partitioner().partition_of(aggregate_id.as_bytes(), ends.iter().count().max(1)) as i32;
-        let [start, published, end] = [starts, published, ends].map(|offsets| offsets.get(topic, partition));
-        let middle = published.min(end);
-        windows.push(Window {
-            topic: topic.clone(),
-            partition,
-            offsets: start.max(middle - SEARCH_RADIUS)..end.min(middle + SEARCH_RADIUS),
-        });
+        for partition in partitions_of_key(aggregate_id, layout.as_ref(), ends.iter().count(), kafka) {
+            let partition = partition as i32;
+            let [start, published, end] =
+                [&starts, &published, &ends].map(|offsets| offsets.get(topic, partition));
+            let middle = published.min(end);
+            windows.push(Window {
+                topic: topic.clone(),
+                partition,
+                offsets: start.max(middle - SEARCH_RADIUS)..end.min(middle + SEARCH_RADIUS),
+            });
+        }
     }
     windows.retain(|window| !window.offsets.is_empty());
     windows.sort_by_key(|window| (window.topic.clone(), window.partition, window.offsets.start));

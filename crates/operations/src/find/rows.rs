@@ -7,7 +7,10 @@ use outbox::{
 use uuid::Uuid;
 
 use super::Event;
-use crate::{Database, Pool, Result, connection::begin_search, list::page::payload_kind, timestamp};
+use crate::{
+    Database, Pool, Result, connection::begin_search, list::page::payload_kind, stored_kafka::StoredKafka,
+    timestamp,
+};
 
 const MAX_MATCHES: i64 = 20;
 
@@ -57,6 +60,7 @@ pub(super) async fn find(
     if is_spill(&client).await? {
         searched += &format!("; {NO_STORED_ROWS}, and the records of spilled events cannot be located");
     }
+    let layouts = StoredKafka::read(&client).await?.unwrap_or_default().topics;
     let mut events = Vec::new();
     for row in rows {
         let outbox_id = row.try_get("id")?;
@@ -86,6 +90,7 @@ pub(super) async fn find(
             headers: row.try_get("headers")?,
             trace_id: row.try_get("trace_id")?,
             unix_ms: row.try_get("unix_ms")?,
+            layout: layouts.get(row.try_get::<_, &str>("topic")?).cloned(),
             records: Vec::new(),
             results: Vec::new(),
         });

@@ -1,22 +1,18 @@
 //! Pairs each published outbox row with its Kafka records, and reports the rows that are missing or out of order.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    time::SystemTime,
-};
+use std::collections::{BTreeMap, HashMap};
 
-use serde::{Deserialize, Serialize};
+use messaging::KafkaOptions;
+use outbox::kafka::StoredTopic;
 
 use super::{
-    InvertedRow, MissingRow, Report,
+    MissingRow, Report,
+    order::{self, FirstCopy},
     report::MAX_EXAMPLES,
     retention::Partition,
     sources::{Event, Fact, Record, Row},
 };
-use crate::{
-    Result,
-    spool::{Spool, hash},
-};
+use crate::{Result, spool::Spool, stored_kafka::partitions_of_key};
 
 /// The outbox rows and Kafka records of some of the events. A bucket is small enough to fit into memory.
 #[derive(Default)]
@@ -38,24 +34,12 @@ impl Extend<Fact> for Bucket {
     }
 }
 
-/// An event's earliest record that is still in Kafka. The order of the fields matters: the derived `Ord` groups the
-/// records by aggregate and then sorts them by offset.
-#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct FirstCopy {
-    /// The topic's index in the sorted list of topic names.
-    topic: usize,
-    partition: i32,
-    aggregate_hash: u64,
-    offset: i64,
-    id: i64,
-    created_at: SystemTime,
-}
-
 pub(super) fn compare(
     facts: Spool<Fact>,
     topics: BTreeMap<String, Vec<Partition>>,
     rows: u64,
-    partitioner: messaging::Partitioner,
+    layouts: &BTreeMap<String, StoredTopic>,
+    kafka: &KafkaOptions,
 ) -> Result<Report> {
     let (names, mut topics): (Vec<String>, Vec<Vec<Partition>>) = topics.into_iter().unzip();
     let position = |row: &Row| names.partition_point(|name| *name < row.topic);
@@ -65,17 +49,14 @@ pub(super) fn compare(
     // 1. Find each row's records.
     facts.for_each_bucket(|bucket: Bucket| {
         for row in bucket.rows {
-            let Some(copies @ [first, ..]) = bucket.records.get(&row.event).map(Vec::as_slice) else {
+            let copies = bucket.records.get(&row.event).map(Vec::as_slice).unwrap_or_default();
+            let topic = position(&row);
+            let topic_id = layouts.get(&row.topic).and_then(|layout| layout.topic_id);
+            let Some(first) = FirstCopy::of(&row, topic, topic_id, copies) else {
                 absent.add(row.event, &row)?;
                 continue;
             };
-            let (topic, aggregate_hash) = (position(&row), hash(&row.aggregate_id));
-            let (partition, offset, id, created_at) =
-                (first.partition, first.offset, row.event.1, row.created_at);
-            first_copies.add(
-                aggregate_hash,
-                &FirstCopy { topic, partition, aggregate_hash, offset, id, created_at },
-            )?;
+            first_copies.add(first.aggregate_hash, &first)?;
             let Some(same) = copies.iter().find(|copy| copy.content == row.content) else {
                 report.add_missing(row, true);
                 continue;
@@ -94,10 +75,10 @@ pub(super) fn compare(
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];
-            let own = || &partitions[partitioner.partition_of(row.aggregate_id.as_bytes(), partitions.len())];
+            let own = partitions_of_key(&row.aggregate_id, layouts.get(&row.topic), partitions.len(), kafka);
             if row.before_adoption {
                 report.marked_before_adoption += 1;
-            } else if !partitions.is_empty() && !own().must_have(row.created_at, row.published_at) {
+            } else if own.iter().any(|own| !partitions[*own].must_have(row.created_at, row.published_at)) {
                 report.removed_by_kafka += 1;
             } else {
                 report.add_missing(row, false);
@@ -113,9 +94,11 @@ pub(super) fn compare(
             let partition = topics[copy.topic].get(copy.partition as usize);
             partition.is_some_and(|partition| !partition.may_have_removed(copy.created_at))
         });
-        copies.sort_unstable();
-        let aggregate = |copy: &FirstCopy| (copy.topic, copy.partition, copy.aggregate_hash);
-        copies.chunk_by(|a, b| aggregate(a) == aggregate(b)).for_each(|events| report.add_inversions(events));
+        let aggregate = |copy: &FirstCopy| (copy.topic, copy.aggregate_hash);
+        copies.sort_unstable_by_key(aggregate);
+        copies
+            .chunk_by_mut(|a, b| aggregate(a) == aggregate(b))
+            .for_each(|events| order::check(events, &mut report));
         Ok(())
     })?;
 
@@ -133,21 +116,6 @@ impl Report {
         self.missing_between = Some((first.min(at), last.max(at)));
         if self.missing_rows.len() < MAX_EXAMPLES {
             self.missing_rows.push(MissingRow { outbox_id, event_id, topic, aggregate_id, differs });
-        }
-    }
-
-    /// Adds to the report each event that follows an event with a higher outbox id. `events` must belong to one
-    /// aggregate and be in offset order.
-    fn add_inversions(&mut self, events: &[FirstCopy]) {
-        let mut highest = i64::MIN;
-        for event in events {
-            if event.id < highest {
-                self.inversions += 1;
-                if self.inverted_rows.len() < MAX_EXAMPLES {
-                    self.inverted_rows.push(InvertedRow { outbox_id: event.id, after: highest });
-                }
-            }
-            highest = highest.max(event.id);
         }
     }
 }

@@ -3,10 +3,11 @@
 //!
 //! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so each
 //! row's record is in Kafka before the topics are read. The check therefore stays correct while publishers are running.
-//! `sources` reads the rows and the records, `retention` decides which records Kafka may have removed, and `compare`
-//! builds the report.
+//! `sources` reads the rows and the records, `retention` decides which records Kafka may have removed, `compare` builds
+//! the report, and `order` checks the order of one aggregate's records.
 
 mod compare;
+mod order;
 mod report;
 mod retention;
 mod sources;
@@ -20,6 +21,7 @@ use tokio_postgres::Client;
 use crate::{
     Result,
     spool::{self, Spool},
+    stored_kafka::StoredKafka,
 };
 use sources::{Estimate, Fact};
 use stale::KeyUse;
@@ -44,9 +46,10 @@ pub fn verify<'a>(
         let spools = Spools { by_event: Spool::new(facts)?, by_key: Spool::new(key_uses)? };
         let read = async |facts| sources::read(client, kafka, window, &compacted, &facts).await;
         let (spools, topics) = spool::fill(spools, Spools::add, facts + key_uses, read).await?;
-        let partitioner = kafka.partitioner();
+        let layouts = StoredKafka::read(client).await?.unwrap_or_default().topics;
+        let kafka = kafka.clone();
         let check = move || {
-            let mut report = compare::compare(spools.by_event, topics, rows, partitioner)?;
+            let mut report = compare::compare(spools.by_event, topics, rows, &layouts, &kafka)?;
             stale::add(spools.by_key, &mut report)?;
             Ok(report)
         };

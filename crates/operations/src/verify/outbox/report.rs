@@ -23,8 +23,11 @@ pub struct Report {
     /// Rows that another relay had marked before Brew adopted the table.
     pub marked_before_adoption: u64,
     /// The number of out-of-order events. An event is out of order if another event of the same aggregate has a higher
-    /// outbox id but reached Kafka first. Only each event's first record counts.
+    /// outbox id but reached Kafka first. Only each event's first record counts. This includes `moved`.
     pub inversions: u64,
+    /// The number of events that are in another partition than their aggregate's previous event, without an
+    /// `outbox-after` header that orders the two.
+    pub moved: u64,
     /// Up to 10,000 of the missing rows, sorted by id.
     pub missing_rows: Vec<MissingRow>,
     /// Up to 10,000 of the out-of-order rows, sorted by id.
@@ -55,10 +58,13 @@ pub struct MissingRow {
 }
 
 /// An out-of-order row: another row of the same aggregate has a higher outbox id, but reached Kafka first.
+/// A row also counts if a consumer cannot tell its order.
 #[derive(Debug, Serialize)]
 pub struct InvertedRow {
     /// The row's id.
     pub outbox_id: i64,
     /// The outbox id of the newer row that reached Kafka first.
     pub after: i64,
+    /// Whether the two rows are in different partitions, so that a consumer can apply either first.
+    pub moved: bool,
 }

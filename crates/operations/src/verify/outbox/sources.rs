@@ -85,6 +85,8 @@ pub(super) struct Record {
     pub(super) content: u64,
     pub(super) partition: i32,
     pub(super) offset: i64,
+    /// The header `outbox-after`.
+    pub(super) after: Option<String>,
 }
 
 /// How much [`read`] will send.
@@ -267,6 +269,7 @@ fn fact_of(record: &Received) -> Option<Fact> {
         content: content(&record.topic, &record.key, &Sha256::digest(&record.payload)),
         partition: record.partition,
         offset: record.offset,
+        after: record.predecessors().map(|found| found.to_string()),
     }))
 }
 
