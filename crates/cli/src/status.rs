@@ -29,10 +29,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else {
         show(&report);
     }
-    Ok(if report.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.passes() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn show(Report { outboxes, consumers, findings }: &Report) {
+fn show(report @ Report { outboxes, consumers, findings }: &Report) {
     for Finding { level, summary, detail, command, .. } in findings {
         line(printable(&format!("{:<10} {summary}", level.label())));
         detail.iter().for_each(|detail| line(printable(&format!("{:<10} {detail}", ""))));
@@ -44,5 +44,5 @@ fn show(Report { outboxes, consumers, findings }: &Report) {
         count => format!("{count} finding(s)"),
     };
     let summary = format!("{} outbox(es), {} consumer(s): {result}", outboxes.len(), consumers.len());
-    line(verdict(&summary, findings.is_empty()));
+    line(verdict(&summary, report.passes()));
 }

@@ -51,6 +51,15 @@ impl Advisor {
         }
     }
 
+    /// The options of a command that should cover all outboxes of the settings that have `database`.
+    pub fn for_outboxes_with(&self, database: &Database) -> String {
+        if self.config.is_some() && self.is_source(database) {
+            self.shared()
+        } else {
+            self.for_outbox(database)
+        }
+    }
+
     /// Whether the publisher's settings, as far as they are known here, have `database`.
     pub(crate) fn is_source(&self, database: &Database) -> bool {
         self.source(database).is_some()

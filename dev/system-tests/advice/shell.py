@@ -10,7 +10,7 @@ from typing import Any
 
 from harness.installation import PROGRAMS, until
 
-READING = r"brewctl (doctor|dlq list|(in|out)box (status|verify)|outbox (parked|timers|find)|reconcile --dry-run)"
+READING = r"brewctl (doctor|dlq list|(in|out)box (status|verify)|outbox (parked|timers|find)|.* --dry-run)"
 # A command ends its line, or stands in backticks.
 COMMAND = r"(?:run: |fix: |`|^ +)((?:\w+=\S+ )*(?:brewctl|outbox-publisher) [^`\n]*)"
 
@@ -51,7 +51,7 @@ class Shell:
     def findings(self) -> dict[str, Any]:
         result = self.try_run(f"brewctl status --json {self.selection}")
         found = json.loads(result.stdout)["findings"]
-        assert result.returncode == bool(found)
+        assert result.returncode == any(finding["level"] != "notice" for finding in found)
         return {finding["kind"]: finding for finding in found if not self._is_foreign(finding)}
 
     def _is_foreign(self, finding: dict[str, Any]) -> bool:

@@ -3,6 +3,7 @@
 use operations::{Database, advice::Advisor};
 use outbox::{
     admin::{Gauges, pause_reason, recent_kafka_problem, waiting_topics},
+    kafka::unfinished_repartition,
     replicas::observe_replicas,
 };
 use telemetry::output::{line, printable};
@@ -19,6 +20,8 @@ pub(super) struct Hindrance {
     command: String,
     purpose: &'static str,
     database: Database,
+    /// Whether the command must cover the other outboxes of the settings too.
+    is_shared: bool,
 }
 
 impl Hindrance {
@@ -28,9 +31,24 @@ impl Hindrance {
         gauges: &Gauges,
     ) -> anyhow::Result<Option<Self>> {
         let found = |cause: String, purpose, command: &str| {
-            Ok(Some(Self { cause, purpose, command: command.to_owned(), database: database.clone() }))
+            Ok(Some(Self {
+                cause,
+                purpose,
+                command: command.to_owned(),
+                database: database.clone(),
+                is_shared: false,
+            }))
         };
         if let Some(reason) = pause_reason(client).await? {
+            if let Some(run) = unfinished_repartition(client).await? {
+                return Ok(Some(Self {
+                    cause: format!("a repartition has not finished, and the outbox is {reason}"),
+                    purpose: "finish it, unless it is still running",
+                    command: run.subcommand(),
+                    database: database.clone(),
+                    is_shared: true,
+                }));
+            }
             return found(reason, "publish again, once that reason no longer holds", "outbox resume");
         }
 
@@ -62,6 +80,10 @@ impl Hindrance {
 
     pub(super) fn show(&self, advisor: &Advisor) {
         line(printable(&format!("{}: {}", self.database.name, self.cause)));
-        offer(self.purpose, &format!("brewctl {}{}", self.command, advisor.for_outbox(&self.database)));
+        let options = match self.is_shared {
+            true => advisor.for_outboxes_with(&self.database),
+            false => advisor.for_outbox(&self.database),
+        };
+        offer(self.purpose, &format!("brewctl {}{options}", self.command));
     }
 }

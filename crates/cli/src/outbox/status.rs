@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use operations::{
     Database,
     outbox_status::{OutboxStatus, status},
+    stored_kafka::StoredKafka,
 };
 use outbox::{
     admin::{lingering_writer, retained},
@@ -31,6 +32,7 @@ const CONCURRENT_READS: usize = 4;
 struct Details {
     bridges: Vec<bridge::Status>,
     stream: Option<connector::Status>,
+    kafka: StoredKafka,
     warnings: Vec<String>,
     hindrance: Option<Hindrance>,
 }
@@ -66,6 +68,7 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
         show_replicas(&all);
         show_bridges(&all, &details);
         show_streams(&all, &details);
+        show_layouts(&all, &details);
         show_warnings(&all, &details);
 
         let hindrances = Vec::from_iter(details.iter().flat_map(|details| &details.hindrance));
@@ -100,6 +103,7 @@ async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(Outbox
     let outbox = status(&mut client, &database.name, count).await?;
     let bridges = bridge::bridges(&client).await?;
     let stream = connector::status(&client).await?;
+    let kafka = StoredKafka::read(&client).await?.unwrap_or_default();
 
     let mut warnings = Vec::from_iter(lingering_writer(&client).await?);
     warnings.extend(recent_overdue(&client).await?.into_iter().map(|finding| finding.found));
@@ -111,13 +115,16 @@ async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(Outbox
         note(format_args!("warning: cannot tell whether {} is being published: {error:#}", database.name));
         None
     });
-    Ok(Some((outbox, Details { bridges, stream, warnings, hindrance })))
+    Ok(Some((outbox, Details { bridges, stream, kafka, warnings, hindrance })))
 }
 
 fn as_json((outbox, details): (&OutboxStatus, &Details)) -> serde_json::Value {
     let OutboxStatus { service, gauges, counted, replicas } = outbox;
     let oldest_ms =
         u64::try_from(Duration::from_secs_f64(gauges.oldest_pending_age_s.max(0.0)).as_millis()).ok();
+    let topics = details.kafka.topics.iter().map(|(name, layout)| {
+        json!({"topic": name, "partitions": layout.partitions, "partitioner": layout.partitioner, "cuts": layout.cuts})
+    });
     json!({
         "service": service, "pending": counted.map_or(gauges.pending, |all| all.pending),
         "oldest_pending_age_ms": oldest_ms.filter(|ms| *ms > 0),
@@ -125,7 +132,7 @@ fn as_json((outbox, details): (&OutboxStatus, &Details)) -> serde_json::Value {
         "replicas": replicas.iter().map(|one| json!({"name": one.name, "share": one.share})).collect::<Vec<_>>(),
         "published": counted.map(|all| all.published), "discarded": counted.map(|all| all.discarded),
         "rows": counted.map(|all| all.total), "bridges": details.bridges, "stream": details.stream,
-        "warnings": details.warnings,
+        "warnings": details.warnings, "cluster": details.kafka.cluster, "topics": topics.collect::<Vec<_>>(),
     })
 }
 
@@ -208,6 +215,25 @@ fn show_streams(all: &[OutboxStatus], details: &[Details]) {
             None => stream.label().to_owned(),
         };
         table.add_row([service, &stream.slot, &lag, &retained, &state].map(|cell| printable(cell)));
+    }
+    if !table.is_empty() {
+        line(table);
+    }
+}
+
+fn show_layouts(all: &[OutboxStatus], details: &[Details]) {
+    let mut table = table();
+    table.set_header(["outbox", "cluster", "topic", "partitions", "partitioner"]);
+    for (OutboxStatus { service, .. }, Details { kafka, .. }) in all.iter().zip(details) {
+        let cluster = kafka.cluster.as_deref().unwrap_or("-");
+        for (name, layout) in &kafka.topics {
+            let counts = layout.cuts.iter().map(Vec::len).chain([layout.partitions]);
+            let counts = Vec::from_iter(counts.map(|count| count.to_string())).join(", then ");
+            table.add_row([service, cluster, name, &counts, &layout.partitioner].map(printable));
+        }
+        if kafka.topics.is_empty() && kafka.cluster.is_some() {
+            table.add_row([service, cluster, "-", "-", "-"].map(printable));
+        }
     }
     if !table.is_empty() {
         line(table);

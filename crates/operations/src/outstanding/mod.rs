@@ -19,7 +19,7 @@ use std::{
 
 use inbox::{Session, watches::Watch};
 use messaging::{KafkaOptions, Offsets, admin, group::Group, reader::peek};
-use outbox::{connector, timers};
+use outbox::{connector, kafka::unfinished_repartition, timers};
 
 use self::{consumer::Consumer, obstacle::MAX_LISTED_FAILURES, skips::Skips};
 use crate::{
@@ -309,6 +309,7 @@ impl<'a> Outstanding<'a> {
         }
 
         let gauges = outbox::admin::gauges(&mut client).await?;
+        let repartition = if gauges.paused { unfinished_repartition(&client).await? } else { None };
         self.pool.give_back(database, client);
         let unpublished = gauges.pending + gauges.parked;
         if unpublished > 0 {
@@ -317,6 +318,11 @@ impl<'a> Outstanding<'a> {
                 failed.iter().map(|failure| Obstacle::of_failure(&name, failure, "outbox parked", &options)),
             );
             obstacles.push(match gauges.paused {
+                true if let Some(run) = repartition => Obstacle::passing(format!(
+                    "{name}: is paused by a repartition; if that was killed, run `brewctl {}{}`",
+                    run.subcommand(),
+                    self.advisor.for_outboxes_with(database)
+                )),
                 true => Obstacle::lasting(format!("{name}: is paused; run `brewctl outbox resume{options}`")),
                 false => Obstacle::passing(format!(
                     "{name}: {unpublished} unpublished row(s); see `brewctl doctor{options}`"

@@ -14,7 +14,7 @@ use super::{
     Finding, Outbox, dead_letters,
     followed::Followed,
     group::{Consumer, Coverage},
-    lag,
+    lag, layouts,
     newcomers::{self, Newcomer},
     partitions::Budget,
     shop,
@@ -63,6 +63,9 @@ pub struct Consumers {
     /// A database that has an inbox without consumers, and no outbox.
     pub(super) empty_inbox: Option<Database>,
     pub(super) shop_findings: Vec<Finding>,
+    /// The outboxes' layouts are compared here, so that a Kafka outage cannot delay the outboxes' own samples.
+    pub(super) layout_findings: Vec<Finding>,
+    pub(super) layout_problem: Option<ReadError>,
 }
 
 /// Samples consumers repeatedly. It needs several samples to recognise a stopped consumer.
@@ -77,6 +80,7 @@ pub struct ConsumerReader<'a> {
     next_discovery: Option<Instant>,
     pool: Pool,
     dead_letters: dead_letters::Reader,
+    layouts: layouts::Reader,
 }
 
 impl<'a> ConsumerReader<'a> {
@@ -93,6 +97,7 @@ impl<'a> ConsumerReader<'a> {
             next_discovery: None,
             pool: Pool::default(),
             dead_letters: dead_letters::Reader::default(),
+            layouts: layouts::Reader::default(),
         }
     }
 
@@ -107,6 +112,20 @@ impl<'a> ConsumerReader<'a> {
 
     /// Takes one sample. The latest sample of the `outboxes` supplies the topics in which new consumers are sought.
     pub async fn read(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Consumers {
+        let mut layouts = std::mem::take(&mut self.layouts);
+        let compare = layouts.read(outboxes, self.kafka, self.advisor);
+        let (compared, mut found) = tokio::join!(compare, self.read_consumers(databases, outboxes));
+        self.layouts = layouts;
+
+        match compared {
+            Ok(findings) => found.layout_findings = findings,
+            // One outage of Kafka needs only one finding.
+            Err(problem) => found.layout_problem = found.problems.is_empty().then_some(problem),
+        }
+        found
+    }
+
+    async fn read_consumers(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Consumers {
         self.unread = None;
         let mut found = match self.read_groups(databases, outboxes).await {
             Ok(problems) => Consumers {

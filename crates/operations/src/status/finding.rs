@@ -12,6 +12,8 @@ pub enum Level {
     Problem,
     /// It could not be checked.
     Unchecked,
+    /// Nothing is wrong, so `brewctl status` passes.
+    Notice,
 }
 
 impl Level {
@@ -20,6 +22,7 @@ impl Level {
         match self {
             Self::Problem => "problem",
             Self::Unchecked => "unchecked",
+            Self::Notice => "notice",
         }
     }
 }
@@ -47,8 +50,10 @@ impl Finding {
             | Kind::Unreachable
             | Kind::PublisherUnknown
             | Kind::UncheckedConsumer
+            | Kind::UncheckedTopic
             | Kind::NotWatched
             | Kind::LagUnknown => Level::Unchecked,
+            Kind::UnusedPartitions => Level::Notice,
             _ => Level::Problem,
         };
         Self { kind, level, summary: summary.into(), detail: None, command }

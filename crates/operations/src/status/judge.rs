@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use outbox::shell_word;
 
 use super::{
-    Consumers, Finding, Kind, Outbox, State,
+    Backlog, Consumers, Finding, Kind, Outbox, State,
     group::{Consumer, Coverage, Doubt},
 };
 use crate::{
@@ -65,6 +65,13 @@ impl Judge<'_> {
             let command = format!("brewctl outbox parked{}", self.advisor.for_outbox(&first.database));
             findings.push(Finding::new(Kind::FailedRows, summary, command));
         }
+        if let Some(first) =
+            outboxes.iter().find(|one| one.backlog.as_ref().is_ok_and(|one| one.kafka.is_none()))
+        {
+            let reason =
+                format!("{}: this login needs SELECT on outbox_control and outbox_topics", first.name);
+            findings.push(self.not_checked("cluster and topics", reason));
+        }
         findings
     }
 
@@ -76,7 +83,7 @@ impl Judge<'_> {
             // `doctor` refuses --url if variables name a publisher's sources.
             State::Unreachable if !self.advisor.is_source(&first.database) => "outbox status",
             State::Paused | State::NoPublisher | State::Behind | State::PublisherUnknown => "outbox status",
-            State::RetainedWal | State::FullNotifyQueue => "outbox status",
+            State::UnfinishedRepartition | State::RetainedWal | State::FullNotifyQueue => "outbox status",
             State::OverdueTimers => "outbox timers",
             _ => "doctor",
         };
@@ -87,6 +94,9 @@ impl Judge<'_> {
             _ => format!("{} outboxes", outboxes.len()),
         };
         let describe = |outbox: &&Outbox| match &outbox.backlog {
+            Ok(Backlog { foreign_cluster: Some(report), .. }) if state == State::ForeignCluster => {
+                format!("{}: a publisher reports: {report}", outbox.name)
+            }
             Ok(_) => outbox.name.clone(),
             Err(problem) => format!("{}: {problem}", outbox.name),
         };
@@ -97,7 +107,8 @@ impl Judge<'_> {
     }
 
     fn consumers(&self, consumers: &Consumers) -> Vec<Finding> {
-        let mut findings = Vec::new();
+        let mut findings = consumers.layout_findings.clone();
+        findings.extend(consumers.layout_problem.iter().map(|problem| self.not_checked("topics", problem)));
         if !consumers.problems.is_empty() {
             let reasons = Vec::from_iter(consumers.problems.iter().map(ReadError::to_string)).join("; ");
             let inbox_status = |inbox| format!("brewctl inbox status{}", self.advisor.for_inbox(inbox));

@@ -15,6 +15,8 @@ pub enum Kind {
     StoppedStream,
     OutboxGap,
     SchemaDrift,
+    ForeignCluster,
+    UnfinishedRepartition,
     OutboxPaused,
     NoPublisher,
     OutboxBehind,
@@ -25,6 +27,9 @@ pub enum Kind {
     FullNotifyQueue,
     PublisherUnknown,
     MissingFromKafka,
+    StoppedTopic,
+    UncheckedTopic,
+    UnusedPartitions,
 
     NotConsuming,
     UnreadTopic,
@@ -72,7 +77,7 @@ mod tests {
 
     #[test]
     fn each_kind_has_a_case_that_follows_its_advice() {
-        let files = ["outboxes", "consumers", "shop"];
+        let files = ["outboxes", "layouts", "consumers", "shop"];
         let cases = files.map(|name| read(&format!("dev/system-tests/advice/test_{name}.py"))).concat();
 
         assert_eq!(matches(r#"\.follow(?:_on_page)?\(\s*"([a-z-]+)""#, &cases), kinds());

@@ -4,7 +4,11 @@ use std::time::{Duration, Instant};
 
 use messaging::{Error, KafkaOptions, Offsets, reader::PEEK_PROBLEM};
 
-use super::{followed::Followed, group::Doubt, partitions::Budget};
+use super::{
+    followed::Followed,
+    group::Doubt,
+    partitions::{Budget, Partitions, Waiting},
+};
 use crate::{consumers::group::expired_unread, watch::start::PresumedStart};
 
 /// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
@@ -71,17 +75,23 @@ pub(super) async fn read(
     // A watch names the topics that must be read. The shop's consumers have no `inboxes`, and their topics are fixed.
     let may_drop_topics = consumer.watch.is_none() && !inboxes.is_empty();
     let patience = if has_members { STUCK_AFTER } else { Duration::ZERO };
+    // Only Brew's consumers have a status.
+    let obeys_cuts = !consumer.statuses.is_empty();
     let backlogs = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.backlog));
     let held_offsets = Vec::from_iter(consumer.statuses.values().flat_map(|status| &status.held_offsets));
     for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
         *consumer.lag_by_topic.entry(topic.to_owned()).or_default() += lag;
         let end = ends.get(topic, partition);
+        let waits_at_cut = |partitions: &Partitions| {
+            obeys_cuts && has_members && partitions.awaits_predecessor(topic, partition, &next, &ends)
+        };
+        let is_excused = waits_at_cut(partitions);
         let known = partitions.at(topic, partition, next.get(topic, partition));
 
         // A large backlog pauses its partition. The age of the waiting events shows whether it drains.
         let has_backlog = backlogs.iter().any(|one| one.topic == topic && one.partition == partition);
         let is_held = held_offsets.contains(&&format!("{topic}/{partition}/{}", known.committed));
-        if end <= known.empty_until || has_backlog || is_held && has_members {
+        if end <= known.empty_until || has_backlog || is_held && has_members || is_excused {
             known.since = None;
             continue;
         }
@@ -92,14 +102,15 @@ pub(super) async fn read(
             known.peek(kafka, topic, partition, end, budget).await?;
         }
 
-        if !known.is_overdue {
+        let Waiting { is_overdue, has_record, empty_until, .. } = *known;
+        if !is_overdue || waits_at_cut(partitions) {
             continue;
         }
-        if known.has_record && may_drop_topics && description.omits(topic) {
+        if has_record && may_drop_topics && description.omits(topic) {
             consumer.doubt = Some(Doubt::UnreadTopic(topic.to_owned()));
-        } else if known.has_record {
+        } else if has_record {
             consumer.is_stopped = true;
-        } else if known.empty_until < end && !consumer.is_stopped {
+        } else if empty_until < end && !consumer.is_stopped {
             consumer.doubt =
                 Some(Doubt::Lag(format!("{topic}/{partition} cannot be read, because {PEEK_PROBLEM}")));
         }

@@ -15,6 +15,7 @@ mod history;
 mod judge;
 mod kind;
 mod lag;
+mod layouts;
 mod losses;
 mod newcomers;
 mod once;

@@ -6,7 +6,7 @@ use messaging::KafkaOptions;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::{ConsumerReader, Finding, Judge, OutboxReader, lag::STUCK_AFTER};
+use super::{ConsumerReader, Finding, Judge, Level, OutboxReader, lag::STUCK_AFTER};
 use crate::{Databases, advice::Advisor};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -21,6 +21,13 @@ pub struct Report {
     pub consumers: Vec<String>,
     /// It is empty only if everything was read and is healthy.
     pub findings: Vec<Finding>,
+}
+
+impl Report {
+    /// Whether every finding is only a notice.
+    pub fn passes(&self) -> bool {
+        self.findings.iter().all(|finding| finding.level == Level::Notice)
+    }
 }
 
 /// Samples until each backlog of the first sample has moved or counts as stuck. Calls `on_wait` if that takes time.

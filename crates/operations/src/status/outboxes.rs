@@ -5,10 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use messaging::send_failure::SendFailure;
 use outbox::{
-    admin::{Retained, finding::Level, retained},
+    admin::{Retained, finding::Level, recent_kafka_problem, retained},
     bridge, connector,
     drift::{Part, drift, drift_interval},
+    kafka::unfinished_repartition,
     maintenance::recent_overdue,
     replicas::observe_replicas,
     timers,
@@ -19,6 +21,7 @@ use utoipa::ToSchema;
 use super::{History, Kind};
 use crate::{
     Database, Error, Pool, Result,
+    stored_kafka::StoredKafka,
     timed::{self, ReadError},
 };
 
@@ -93,6 +96,14 @@ pub struct Backlog {
     /// The state of the slot in connector mode.
     #[serde(skip)]
     pub stream: Option<connector::Status>,
+    /// It is `None` if the console's database role cannot read it.
+    #[serde(skip)]
+    pub(super) kafka: Option<StoredKafka>,
+    /// The recent report of a publisher whose brokers are another cluster. It names both clusters.
+    #[serde(skip)]
+    pub(super) foreign_cluster: Option<String>,
+    #[serde(skip)]
+    is_paused_by_repartition: bool,
     #[serde(skip)]
     drift: DriftCheck,
     #[serde(skip)]
@@ -135,6 +146,8 @@ pub enum State {
     StoppedStream,
     Gap,
     Drift,
+    ForeignCluster,
+    UnfinishedRepartition,
     Paused,
     NoPublisher,
     Behind,
@@ -157,6 +170,8 @@ impl State {
             Self::StoppedStream => "stopped stream",
             Self::Gap => "gap",
             Self::Drift => "schema drift",
+            Self::ForeignCluster => "another cluster",
+            Self::UnfinishedRepartition => "unfinished repartition",
             Self::Paused => "paused",
             Self::NoPublisher => "no publisher",
             Self::Behind => "behind",
@@ -179,6 +194,8 @@ impl State {
             Self::StoppedStream => Kind::StoppedStream,
             Self::Gap => Kind::OutboxGap,
             Self::Drift => Kind::SchemaDrift,
+            Self::ForeignCluster => Kind::ForeignCluster,
+            Self::UnfinishedRepartition => Kind::UnfinishedRepartition,
             Self::Paused => Kind::OutboxPaused,
             Self::NoPublisher => Kind::NoPublisher,
             Self::Behind => Kind::OutboxBehind,
@@ -209,6 +226,8 @@ impl Outbox {
             (backlog.stream.as_ref().is_some_and(|stream| stream.is_stopped), State::StoppedStream),
             (backlog.stream.as_ref().is_some_and(|stream| stream.problem.is_some()), State::Gap),
             (backlog.drift.has_problem, State::Drift),
+            (backlog.foreign_cluster.is_some(), State::ForeignCluster),
+            (backlog.is_paused_by_repartition, State::UnfinishedRepartition),
             (backlog.paused, State::Paused),
             (backlog.sees_replicas && backlog.replicas.is_empty(), State::NoPublisher),
             (backlog.oldest_pending_age_ms >= BEHIND_MS, State::Behind),
@@ -314,6 +333,10 @@ async fn read_backlog(
         && timers::list(&client, "", 1).await?.iter().any(|timer| timer.is_overdue);
     let has_overdue_partition =
         recent_overdue(&client).await?.iter().any(|finding| finding.level == Level::Problem);
+    let kafka = StoredKafka::read(&client).await?;
+    let kafka_problem = if kafka.is_some() { recent_kafka_problem(&client).await? } else { None };
+    let is_paused_by_repartition =
+        gauges.paused && kafka.is_some() && unfinished_repartition(&client).await?.is_some();
     let drift = match recent_drift {
         Some(last) => last,
         None => DriftCheck {
@@ -361,6 +384,9 @@ async fn read_backlog(
         sees_replicas: reports.is_some(),
         bridges,
         stream,
+        kafka,
+        foreign_cluster: kafka_problem.filter(|text| SendFailure::parse(text) == SendFailure::ForeignCluster),
+        is_paused_by_repartition,
         drift,
         retained,
     }))

@@ -9,13 +9,14 @@ use outbox::{
     Error,
     admin::{WaitingTopic, lingering_writer, pause_reason, recent_kafka_problem, waiting_topics},
     bridge::{Status, pending_source_rows},
+    kafka::unfinished_repartition,
     maintenance::{overdue_partitions, recent_overdue},
     timers::{self, Timer},
 };
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
 
-use super::{query::texts, report::Report};
+use super::{layouts::FOREIGN_CLUSTER_FIX, query::texts, report::Report};
 
 /// A row counts as late once it has been pending for this many seconds. The alert `OutboxDoesNotFlow` uses the same
 /// limit.
@@ -35,7 +36,10 @@ const PUBLISHER_SESSIONS: &str = "
 
 pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<(), Error> {
     let paused = pause_reason(client).await?;
-    if let Some(reason) = &paused {
+    if let Some(run) = unfinished_repartition(client).await? {
+        let fix = format!("unless it is still running, finish it with `brewctl {}`", run.subcommand());
+        report.problem("a repartition has paused the outbox, and has not finished", fix);
+    } else if let Some(reason) = &paused {
         report.problem(format_args!("the outbox was {reason}"), "brewctl outbox resume");
     }
     for bridge in outbox::bridge::bridges(client).await?.iter().filter(|bridge| bridge.problem.is_none()) {
@@ -80,11 +84,18 @@ async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(
             outbox::admin::gauges(client).await?.oldest_pending_age_s > PROGRESS_WAIT.as_secs_f64();
         let error = KafkaError::parse(&problem);
         match is_waiting && error != KafkaError::Throttled {
+            _ if SendFailure::parse(&problem) == SendFailure::ForeignCluster => {
+                report.problem(found, FOREIGN_CLUSTER_FIX)
+            }
             true => report.problem(found, error.fix()),
             false => report.warning(found, error.fix()),
         }
     }
-    let is_refusal = |reason: &str| SendFailure::parse(reason).kafka_error().stops_partition();
+    // The check of the layouts reports a restore, because its fix needs Kafka's partition count.
+    let is_refusal = |reason: &str| {
+        let cause = SendFailure::parse(reason);
+        cause.is_refusal() && cause != SendFailure::RestoredLayout
+    };
     for WaitingTopic { topic, reason } in waiting_topics(client, is_refusal).await? {
         let cause = SendFailure::parse(&reason);
         let fix = format!("{}; the rows are then sent by themselves", cause.fix());

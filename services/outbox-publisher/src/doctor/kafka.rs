@@ -3,34 +3,43 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use events::topic;
-use messaging::admin::{self, InternalTopic, forbids_topic_creation, topic_settings};
+use messaging::admin::{self, InternalTopic, ReplicationRisk, forbids_topic_creation, topic_settings};
 use relay::Delivery;
 
-use super::report::Report;
+use super::{
+    layouts::{self, Stored},
+    report::Report,
+};
 use crate::settings::Settings;
 
 /// With a shorter retention, a consumer's outage or restore easily outlasts its unread events.
 const MIN_RETENTION: Duration = Duration::from_secs(3600);
 
-pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report: &mut Report) {
+/// Returns the existing topics among `topics` and the stored ones.
+pub(super) async fn check(
+    settings: &Settings,
+    topics: &BTreeSet<String>,
+    stored: &[Stored],
+    report: &mut Report,
+) -> Vec<String> {
     let (kafka, timeout) = (&settings.kafka, settings.relay.connect_timeout());
     let existing = match admin::topics(kafka, timeout).await {
         Ok(existing) => existing,
         Err(error) => {
-            return report.problem(error, "check KAFKA_BROKERS or `kafka.brokers`, and `kafka.client`");
+            report.problem(error, "check KAFKA_BROKERS or `kafka.brokers`, and `kafka.client`");
+            return Vec::new();
         }
     };
     report.ok(format_args!("connected to {}", kafka.brokers));
+    layouts::check(settings, stored, report).await;
     check_internal_topics(settings, report).await;
 
     for name in topics {
         let outbox = name.strip_prefix(&topic::progress(""));
-        let expected =
-            outbox.map(|_| topic::PROGRESS_PARTITIONS).or(kafka.topic_partitions.get(name).copied());
-        match (existing.get(name), expected) {
+        match (existing.get(name), outbox.map(|_| topic::PROGRESS_PARTITIONS)) {
             (Some(found), Some(expected)) if *found != expected => report.problem(
                 format_args!("topic {name} has {found} partitions instead of {expected}"),
-                "correct `kafka.topic_partitions`, or create the topic again",
+                "delete the topic, and create it again with `brewctl topics --outbox`",
             ),
             // Read the topic's offsets to check that each partition leader is reachable at its advertised address.
             (Some(_), _) => match admin::offsets(kafka, name, timeout).await {
@@ -69,6 +78,20 @@ pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report
                     format_args!("brewctl topics {option}"),
                 );
             }
+        }
+    }
+    let is_used =
+        |name: &String| topics.contains(name) || stored.iter().any(|one| one.topics.contains_key(name));
+    existing.into_keys().filter(is_used).collect()
+}
+
+/// This is apart from [`check`], because a takeover of a connector neither causes nor worsens these problems.
+pub(super) async fn check_replication(settings: &Settings, topics: &[String], report: &mut Report) {
+    for name in topics {
+        match ReplicationRisk::of(&settings.kafka, name).await {
+            Ok(None) => {}
+            Ok(Some(risk)) => report.problem(risk.found, risk.fix),
+            Err(error) => return report.problem(error, "check that the brokers are running"),
         }
     }
 }

@@ -10,6 +10,7 @@ mod connector;
 mod exactly_once;
 mod flow;
 mod kafka;
+mod layouts;
 mod names;
 mod outboxes;
 mod postgres;
@@ -85,15 +86,15 @@ async fn check_servers(
     on_progress: &(dyn Fn(String) + Sync),
     report: &mut Report,
 ) {
-    let mut topics = topics.iter().chain(settings.kafka.topic_partitions.keys()).cloned().collect();
-    check_outboxes(settings, &mut topics, on_progress, report).await;
+    let mut topics = topics.iter().cloned().collect();
+    let stored = check_outboxes(settings, &mut topics, on_progress, report).await;
     // An unreachable database would only cost another timeout.
     if report.problem_count() == 0 {
         abandoned::check(settings, report).await;
     }
 
     report.subject = "kafka".to_owned();
-    kafka::check(settings, &topics, report).await;
+    let existing_topics = kafka::check(settings, &topics, &stored, report).await;
 
     // The comparison needs both Postgres and Kafka.
     if report.problem_count() == 0 {
@@ -104,6 +105,9 @@ async fn check_servers(
             }
         }
     }
+
+    report.subject = "kafka".to_owned();
+    kafka::check_replication(settings, &existing_topics, report).await;
 }
 
 /// Checks the database and the topics of the source `name`, and returns the problems.
@@ -113,20 +117,20 @@ pub(crate) async fn problems_of(settings: &Settings, name: &str) -> Vec<Finding>
     checker.check(&outbox).await;
 
     let mut results = checker.results;
-    kafka::check(settings, &results.topics, &mut results.report).await;
+    kafka::check(settings, &results.topics, &results.stored, &mut results.report).await;
     let mut findings = results.report.finish().findings;
     findings.retain(|finding| finding.level == Level::Problem);
     findings
 }
 
 /// Checks every outbox, and extends `topics` with the Kafka topics that they use. For the tenants of a pattern, reports
-/// only warnings and problems, followed by one summary line.
+/// only warnings and problems, followed by one summary line. Returns what the outboxes have stored about Kafka.
 async fn check_outboxes(
     settings: &Settings,
     topics: &mut BTreeSet<String>,
     on_progress: &(dyn Fn(String) + Sync),
     report: &mut Report,
-) {
+) -> Vec<layouts::Stored> {
     let outboxes = list_outboxes(settings, report).await;
     let total = outboxes.len();
     let checked = AtomicUsize::new(0);
@@ -137,11 +141,13 @@ async fn check_outboxes(
 
     let mut unhealthy = BTreeSet::new();
     let mut identities = Vec::new();
+    let mut stored = Vec::new();
     for results in join_all(checks).await {
         report.append(results.report);
         topics.extend(results.topics);
         unhealthy.extend(results.unhealthy);
         identities.extend(results.identities);
+        stored.extend(results.stored);
     }
     names::check_across_databases(settings, &identities, report);
 
@@ -154,6 +160,7 @@ async fn check_outboxes(
             report.ok(format_args!("{healthy} of {} outboxes have no problem", tenants.len()));
         }
     }
+    stored
 }
 
 async fn check_each(settings: &Settings, outboxes: &[Outbox], on_checked: &(dyn Fn() + Sync)) -> Results {

@@ -10,6 +10,7 @@ use super::{
     connection_fix::connection_fix,
     connections::Connections,
     connector, exactly_once, flow,
+    layouts::Stored,
     names::{self, Identity},
     outboxes::Outbox,
     query::texts,
@@ -57,6 +58,7 @@ pub(super) struct Results {
     /// The names of the outboxes that have a problem.
     pub(super) unhealthy: Vec<String>,
     pub(super) identities: Vec<Identity>,
+    pub(super) stored: Vec<Stored>,
 }
 
 impl<'s> Checker<'s> {
@@ -88,7 +90,7 @@ impl<'s> Checker<'s> {
     async fn run_checks(&mut self, connections: &mut Connections, outbox: &Outbox) -> Result<(), Error> {
         let settings = self.settings;
         let source = &outbox.source;
-        let Results { report, topics, identities, .. } = &mut self.results;
+        let Results { report, topics, identities, stored, .. } = &mut self.results;
         let connector = settings.connectors.get(&outbox.name);
         let session = settings.direct_session(source);
         // On an old schema, the check of the tables reports the missing migration.
@@ -128,6 +130,7 @@ impl<'s> Checker<'s> {
         flow::check(client, report).await?;
         flow::check_partitions(client, settings.upkeep.enabled, report).await?;
         topics.extend(texts(client, TOPICS_IN_USE).await?);
+        stored.push(Stored::read(client, report).await?);
         match source.delivery {
             Delivery::AtLeastOnce if connector.is_some() => connector::check_unused(client, report).await?,
             Delivery::AtLeastOnce => check_cdc(client, settings, source, report).await?,
