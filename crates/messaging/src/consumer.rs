@@ -6,8 +6,10 @@
 
 mod apply;
 mod client;
+mod client_id;
 mod context;
 mod error;
+mod gate;
 mod manual;
 mod options;
 mod retry;
@@ -28,7 +30,9 @@ use crate::{Error, KafkaOptions, Offsets, Received, dead_letter::DeadLetters};
 pub use apply::Consumption;
 use apply::{Applied, Batch};
 use client::Client;
+pub use client_id::{client_id, keeps_order};
 pub use error::{ApplyError, Culprit, ErrorKind};
+pub use gate::StoredOffsets;
 pub use manual::ManualMember;
 pub use options::{ConsumeMode, ConsumerOptions};
 use source::{Collected, Source};
@@ -40,6 +44,9 @@ use waiting::Waiting;
 pub struct Consumer {
     /// Decides whether a waiting event becomes a dead letter. `apply` must report its successes to it.
     pub evidence: Arc<Evidence>,
+    /// A moved key's record waits until its predecessors are behind these offsets as well as Kafka's. With `None`,
+    /// Kafka's offsets suffice.
+    pub stored_offsets: Option<StoredOffsets>,
     members: Vec<Member>,
     aggregates_wait: bool,
     batch_max_records: usize,
@@ -74,6 +81,7 @@ impl Consumer {
         let members = (0..members).map(member).collect::<Result<_, Error>>()?;
         Ok(Self {
             evidence: Arc::default(),
+            stored_offsets: None,
             members,
             aggregates_wait: options.dead_letter_aggregates_wait,
             batch_max_records: options.batch_max_records,
@@ -122,12 +130,12 @@ impl Consumer {
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
-        let Self { evidence, members, aggregates_wait, batch_max_records, mode } = self;
+        let Self { evidence, stored_offsets, members, aggregates_wait, batch_max_records, mode } = self;
         let on_dead_letter = aggregates_wait.then_some(&on_dead_letter);
         let shutdown = shutdown.child_token();
 
         let consume = async |Member { client, writer }: &mut Member, stop: &CancellationToken| {
-            let mut source = Source::new(client);
+            let mut source = Source::new(client, stored_offsets.clone());
             let mut waiting = Waiting::new(&evidence);
             let mut total = Consumption::default();
             loop {

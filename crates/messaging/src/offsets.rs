@@ -25,7 +25,11 @@ impl Offsets {
     /// The offset of one partition.
     #[must_use]
     pub fn get(&self, topic: &str, partition: i32) -> i64 {
-        self.0.get(topic).and_then(|offsets| offsets.get(&partition)).copied().unwrap_or_default()
+        self.find(topic, partition).unwrap_or_default()
+    }
+
+    pub(crate) fn find(&self, topic: &str, partition: i32) -> Option<i64> {
+        self.0.get(topic)?.get(&partition).copied()
     }
 
     /// Each topic and partition with its offset.

@@ -14,12 +14,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    client_id,
     context::{LastingError, MemberContext},
+    gate::Closed,
     options::ConsumerOptions,
     retry::backoff,
     tracking::ExpectedOffsets,
 };
-use crate::{Error, KafkaOptions, Offsets, Received, login::Login, native, offsets::METADATA};
+use crate::{
+    Error, KafkaOptions, Offsets, Received, TopicPartition, login::Login, native, offsets::METADATA,
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,7 +56,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(kafka: &KafkaOptions, options: &ConsumerOptions, name: &str) -> Result<Self, Error> {
         let mut login = Login::of(kafka);
-        let mut config = kafka.long_lived_client(name);
+        let mut config = kafka.long_lived_client(&client_id(name));
         config
             .set("group.id", &options.group)
             // Store an offset only after its record is applied or dead-lettered, and let librdkafka commit the stored
@@ -70,7 +74,8 @@ impl Client {
             // Shorten the session timeout from its default of 45 s, because a killed member's partitions go unread
             // until its session expires.
             .set("session.timeout.ms", "10000")
-            .set("heartbeat.interval.ms", "3000")
+            // A member learns of a rebalance from a heartbeat. The others commit nothing until it has joined too.
+            .set("heartbeat.interval.ms", "1000")
             .set("isolation.level", "read_committed")
             .set("check.crcs", "true")
             // Keep the prefetch queue and the fetch size small to limit memory, because fetched data is many times
@@ -81,8 +86,9 @@ impl Client {
             .set("fetch.message.max.bytes", "32768")
             .set("fetch.queue.backoff.ms", "5")
             .set("fetch.wait.max.ms", "100")
-            // With the default, a new partition would go unread for five minutes.
-            .set("topic.metadata.refresh.interval.ms", "20000")
+            // librdkafka notices added partitions only in this periodic request for the subscribed topics. Kafka is
+            // sure to rebalance only when the group's leader joins again, and any member can be the leader.
+            .set("topic.metadata.refresh.interval.ms", "1000")
             .set("metadata.max.age.ms", "900000")
             .set("statistics.interval.ms", "5000");
         let inner = kafka.with_overrides(config).create_with_context(MemberContext::new(name));
@@ -219,6 +225,7 @@ impl Client {
     }
 
     /// The offset after each partition's last received record or transaction marker. [`Self::reassign`] resets it.
+    /// A closed partition stands at the record that waits.
     pub(super) fn positions(&self) -> Offsets {
         let list = self.inner.position().unwrap_or_default();
         let elements = list.elements();
@@ -226,7 +233,10 @@ impl Client {
             Offset::Offset(offset) => Some((element.topic(), element.partition(), offset)),
             _ => None,
         });
-        known.collect()
+        let closed = self.context().closed();
+        known
+            .chain(closed.iter().map(|(name, at)| (name.topic.as_str(), name.partition, at.offset)))
+            .collect()
     }
 
     pub(super) fn log_start(&self, topic: &str, partition: i32) -> Option<i64> {
@@ -304,21 +314,59 @@ impl Client {
                 list.add_partition_offset(topic, partition, offset)?;
             }
         }
-        self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
+        self.inner.incremental_unassign(&list)?;
+        self.inner.incremental_assign(&list)?;
+
+        // A closed partition may now start before its waiting record.
+        let is_restarted = |name: &TopicPartition, _: &mut Closed| is_selected(&name.topic, name.partition);
+        let restarted =
+            Vec::from_iter(self.context().closed().extract_if(.., is_restarted).map(|(name, _)| name));
+        self.resume(&restarted);
+        Ok(())
     }
 
+    /// Pauses or resumes every partition that is not closed.
     pub(super) fn set_paused(&self, paused: bool) {
-        let result = self
-            .inner
-            .assignment()
-            .and_then(|list| if paused { self.inner.pause(&list) } else { self.inner.resume(&list) });
+        let result = self.inner.assignment().and_then(|assignment| {
+            let elements = assignment.elements();
+            let names = elements
+                .iter()
+                .map(|one| TopicPartition { topic: one.topic().to_owned(), partition: one.partition() });
+            let open = Vec::from_iter(names.filter(|name| !self.context().closed().contains_key(name)));
+            if paused { self.inner.pause(&list_of(&open)) } else { self.inner.resume(&list_of(&open)) }
+        });
         if let Err(error) = result {
             tracing::warn!(%error, paused, "failed to pause or resume partitions");
         }
     }
 
+    /// Pauses a partition and discards its prefetched records. Its next record will be the one at `closed.offset`.
+    pub(super) fn close(&self, name: TopicPartition, closed: Closed) -> Result<(), Error> {
+        let offset = Offset::Offset(closed.offset);
+        // Neither call waits for a broker.
+        self.inner
+            .pause(&list_of(std::slice::from_ref(&name)))
+            .and_then(|()| self.inner.seek(&name.topic, name.partition, offset, REQUEST_TIMEOUT))
+            .map_err(Error::kafka("failed to pause a partition at a moved key"))?;
+        self.context().closed().insert(name, closed);
+        Ok(())
+    }
+
+    pub(super) fn has_closed_partitions(&self) -> bool {
+        !self.context().closed().is_empty()
+    }
+
+    pub(super) fn resume(&self, partitions: &[TopicPartition]) {
+        if let Err(error) = self.inner.resume(&list_of(partitions)) {
+            tracing::warn!(%error, "failed to resume partitions");
+        }
+    }
+
     /// Whether every assigned partition has been read to its end. Returns false while no partition is assigned.
     pub(super) async fn at_end(&self) -> Result<bool, Error> {
+        if self.has_closed_partitions() {
+            return Ok(false);
+        }
         let inner = Arc::clone(&self.inner);
         let checked = tokio::task::spawn_blocking(move || at_end(&inner)).await?;
         Ok(checked.unwrap_or_else(|error| {
@@ -326,6 +374,14 @@ impl Client {
             false
         }))
     }
+}
+
+pub(super) fn list_of(partitions: &[TopicPartition]) -> TopicPartitionList {
+    let mut list = TopicPartitionList::new();
+    for name in partitions {
+        list.add_partition(&name.topic, name.partition);
+    }
+    list
 }
 
 /// Lists offsets to commit, each with [`METADATA`].

@@ -19,8 +19,8 @@ use rdkafka::{
 };
 use telemetry::{catalogue, metrics};
 
-use super::tracking::ExpectedOffsets;
-use crate::{client_log, native};
+use super::{gate::Closed, tracking::ExpectedOffsets};
+use crate::{TopicPartition, client_log, native};
 
 static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
 
@@ -49,6 +49,7 @@ pub(super) struct MemberContext {
     member: usize,
     unfetched: Mutex<Unfetched>,
     expected: Mutex<ExpectedOffsets>,
+    closed: Mutex<BTreeMap<TopicPartition, Closed>>,
 }
 
 /// The assigned partitions that librdkafka is not fetching.
@@ -81,6 +82,7 @@ impl MemberContext {
             member,
             unfetched: Mutex::default(),
             expected: Mutex::default(),
+            closed: Mutex::default(),
         }
     }
 
@@ -90,6 +92,11 @@ impl MemberContext {
 
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The partitions that are paused at a record which waits for its predecessors.
+    pub(super) fn closed(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, Closed>> {
+        self.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores this member's lag in `topic`, and returns the total lag of the group's members in this process.
@@ -193,6 +200,8 @@ impl ConsumerContext for MemberContext {
             Rebalance::Revoke(partitions) => {
                 self.has_revocation.fetch_or(partitions.count() > 0, Ordering::Relaxed);
                 self.expected().revoke(partitions);
+                self.closed()
+                    .retain(|name, _| partitions.find_partition(&name.topic, name.partition).is_none());
             }
             Rebalance::Error(_) => {}
         }

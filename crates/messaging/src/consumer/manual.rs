@@ -2,14 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use rdkafka::{
-    TopicPartitionList,
-    consumer::{CommitMode, Consumer as _},
-};
+use rdkafka::consumer::{CommitMode, Consumer as _};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::{Client, commit_list},
+    client::{Client, commit_list, list_of},
     options::ConsumerOptions,
 };
 use crate::{Error, KafkaOptions, Offsets, Received, TopicPartition};
@@ -91,8 +88,7 @@ impl ManualMember {
 
     /// Stops or resumes fetching `name`.
     pub fn set_paused(&self, name: &TopicPartition, is_paused: bool) -> Result<(), Error> {
-        let mut list = TopicPartitionList::new();
-        list.add_partition(&name.topic, name.partition);
+        let list = list_of(std::slice::from_ref(name));
         let result = if is_paused { self.client.inner.pause(&list) } else { self.client.inner.resume(&list) };
         result.map_err(Error::kafka("failed to pause or resume a partition"))
     }

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     client::Client,
+    gate::StoredOffsets,
     options::ConsumeMode,
     tracker::{Backlog, Tracker},
     tracking::Step,
@@ -17,6 +18,10 @@ use crate::{Error, Offsets, Received};
 
 /// How long a member waits for a record before it checks whether it has reached the end of its partitions.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often a member looks for transaction markers that no record follows. A cut can end on such a marker, and another
+/// member may be waiting for that cut.
+const MARKER_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
 /// After a batch's first record, a member waits `WAIT_PER_RECORD * (average batch size - QUIET_BATCH)` for more
 /// records, up to `batch_wait_ms`. A lightly loaded consumer therefore does not wait, and a busy one spreads the cost
@@ -40,12 +45,20 @@ pub(super) struct Source<'a> {
     recent_batch_size: Option<f32>,
     /// Whether the latest wait for a record timed out, which shows that no prefetched records are left.
     is_idle: bool,
+    next_marker_check: Instant,
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn new(client: &'a Client) -> Self {
-        let tracker = Tracker::new(client);
-        Self { client, tracker, buffered: VecDeque::new(), recent_batch_size: None, is_idle: false }
+    pub(super) fn new(client: &'a Client, stored_offsets: Option<StoredOffsets>) -> Self {
+        let tracker = Tracker::new(client, stored_offsets);
+        Self {
+            client,
+            tracker,
+            buffered: VecDeque::new(),
+            recent_batch_size: None,
+            is_idle: false,
+            next_marker_check: Instant::now(),
+        }
     }
 
     /// Waits for the next batch. Returns an empty batch to signal that the offsets in the database are due to be
@@ -68,6 +81,7 @@ impl<'a> Source<'a> {
                 self.client.context().has_revocation.store(false, Relaxed);
             }
             self.client.reassign_stalled_partitions();
+            self.request_check_after_markers(waiting);
             if self.tracker.is_check_due() {
                 self.tracker.postpone_check();
                 return Ok(if shutdown.is_cancelled() {
@@ -79,10 +93,11 @@ impl<'a> Source<'a> {
             if let Some(record) = self.buffered.pop_front() {
                 break record;
             }
+            shutdown.run_until_cancelled(self.tracker.poll_gate()).await;
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(Collected::End),
-                record = self.client.receive() => if let Some(record) = record? { break record },
+                record = self.tracker.receive() => if let Some(record) = record? { break record },
                 () = tokio::time::sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                     return Ok(Collected::Nothing);
                 }
@@ -114,8 +129,8 @@ impl<'a> Source<'a> {
             }
             // If there is no time to wait, poll once without a timer. Even a zero timeout can take a millisecond.
             let next = match wait {
-                Duration::ZERO => self.client.receive().now_or_never(),
-                _ => tokio::time::timeout_at(until, self.client.receive()).await.ok(),
+                Duration::ZERO => self.tracker.receive().now_or_never(),
+                _ => tokio::time::timeout_at(until, self.tracker.receive()).await.ok(),
             };
             let Some(record) = next else { break };
             records.extend(record?);
@@ -123,6 +138,16 @@ impl<'a> Source<'a> {
         self.recent_batch_size =
             Some(0.75 * self.recent_batch_size.unwrap_or(0.0) + 0.25 * records.len() as f32);
         Ok(Collected::Records(records))
+    }
+
+    fn request_check_after_markers(&mut self, waiting: &Waiting) {
+        if Instant::now() < self.next_marker_check {
+            return;
+        }
+        self.next_marker_check = Instant::now() + MARKER_CHECK_INTERVAL;
+        if self.checks(waiting).iter().any(|step| step.to > step.from) {
+            self.tracker.request_check();
+        }
     }
 
     /// Waits for `delay` with the partitions paused. Keeps polling Kafka, so that the consumer group does not revoke
@@ -138,7 +163,7 @@ impl<'a> Source<'a> {
             tokio::select! {
                 () = shutdown.cancelled() => break true,
                 () = tokio::time::sleep_until(until) => break false,
-                record = self.client.receive() => {
+                record = self.tracker.receive() => {
                     let record = record?;
                     self.buffered.extend(record);
                     // The record may come from a partition that was assigned during the wait. Pause it too.

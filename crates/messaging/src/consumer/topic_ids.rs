@@ -79,9 +79,14 @@ impl TopicIds {
         kafka: &KafkaOptions,
         options: &ConsumerOptions,
     ) -> Result<BTreeMap<String, u128>, Error> {
-        let group = self.client.take().map_or_else(|| Group::new(kafka, &options.group), Ok)?;
         let topics = options.topics.clone();
-        self.client.insert(group).client.run(move |client| describe(client, topics)).await
+        self.group(kafka, options)?.client.run(move |client| describe(client, topics)).await
+    }
+
+    /// The separate client, which other requests can share.
+    pub(super) fn group(&mut self, kafka: &KafkaOptions, options: &ConsumerOptions) -> Result<&Group, Error> {
+        let group = self.client.take().map_or_else(|| Group::new(kafka, &options.group), Ok)?;
+        Ok(self.client.insert(group))
     }
 }
 

@@ -8,7 +8,14 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{client::Client, context::Partitions, topic_ids::TopicIds, tracking::Step, waiting::Waiting};
+use super::{
+    client::Client,
+    context::Partitions,
+    gate::{Gate, StoredOffsets},
+    topic_ids::TopicIds,
+    tracking::Step,
+    waiting::Waiting,
+};
 use crate::{Error, Offsets, Received, TopicPartition};
 
 /// How often a member checks the offsets in its database. The check covers all of its partitions, also the idle ones.
@@ -32,17 +39,30 @@ pub(super) struct Tracker<'a> {
     /// The last stamp that the database has committed, for each partition with a held offset.
     stamps: BTreeMap<TopicPartition, i64>,
     topic_ids: TopicIds,
+    gate: Gate<'a>,
 }
 
 impl<'a> Tracker<'a> {
-    pub(super) fn new(client: &'a Client) -> Self {
+    pub(super) fn new(client: &'a Client, stored_offsets: Option<StoredOffsets>) -> Self {
         Self {
             client,
             next_check: Instant::now(),
             rewound: Partitions::new(),
             stamps: BTreeMap::new(),
             topic_ids: TopicIds::default(),
+            gate: Gate::new(client, stored_offsets),
         }
+    }
+
+    /// Returns the next record that may be applied. It is cancellation safe.
+    pub(super) async fn receive(&mut self) -> Result<Option<Received>, Error> {
+        let Some(record) = self.client.receive().await? else { return Ok(None) };
+        self.gate.admit(record, &self.topic_ids)
+    }
+
+    /// See [`Gate::poll`].
+    pub(super) async fn poll_gate(&mut self) {
+        self.gate.poll(&mut self.topic_ids).await;
     }
 
     pub(super) fn is_check_due(&self) -> bool {
@@ -101,24 +121,24 @@ impl<'a> Tracker<'a> {
                 step.gap = step.find_gap(log_start, waiting.read_offset(&step.topic, step.partition), batch);
             }
             self.stop_at_held_offset(step, applied, waiting);
+            step.predecessors = self.gate.unverified(step);
         }
         steps
     }
 
     /// Returns the steps of an offset check that passes no further offset.
     pub(super) fn unchanged_checks(&self) -> Vec<Step> {
-        self.with_topic_ids(self.client.expected().checks())
+        self.with_topic_ids(self.client.expected().checks(&Offsets::default()))
     }
 
     /// Returns the steps of an offset check. They also pass the transaction markers and gaps that no record follows.
     /// Call this only when every collected record is settled or waits.
     pub(super) fn checks(&self, waiting: &Waiting, backlog: Backlog) -> Vec<Step> {
-        let mut steps = self.unchanged_checks();
-        let positions = self.client.positions();
+        let positions =
+            if backlog == Backlog::Buffered { Offsets::default() } else { self.client.positions() };
+        let mut steps = self.with_topic_ids(self.client.expected().checks(&positions));
         for step in &mut steps {
-            if backlog != Backlog::Buffered
-                && !self.client.expected().is_untracked(&step.topic, step.partition)
-            {
+            if backlog != Backlog::Buffered && !self.client.expected().is_reset(&step.topic, step.partition) {
                 let log_start = self.client.log_start(&step.topic, step.partition).unwrap_or_default();
                 step.to = step.to.max(positions.get(&step.topic, step.partition));
                 // A busy member may still have the deleted records in its prefetch queue.
@@ -144,7 +164,10 @@ impl<'a> Tracker<'a> {
     /// Updates the expected offsets after the database has committed the offset changes in `steps`.
     pub(super) fn stepped(&mut self, steps: &[Step]) {
         self.stamped(steps);
-        steps.iter().for_each(|step| self.client.expected().set(&step.topic, step.partition, step.to));
+        for step in steps {
+            self.client.expected().set(&step.topic, step.partition, step.to);
+            self.gate.stepped(step);
+        }
     }
 
     fn stamped(&mut self, steps: &[Step]) {
@@ -221,6 +244,7 @@ impl<'a> Tracker<'a> {
             }
         }
         self.stamps.clear();
+        self.gate.forget();
         // Another member may have stored a newer topic id, which this one must not overwrite.
         self.topic_ids.expire();
         self.request_check();

@@ -44,6 +44,8 @@ pub struct Step {
     pub gap: Option<Range<i64>>,
     /// The stamps to check and to store.
     pub stamps: Stamps,
+    /// Other partitions of the topic, each with an offset that the database must have reached there.
+    pub predecessors: Vec<(i32, i64)>,
 }
 
 /// The stamps of one step. Each is the member's clock, in microseconds since 1970.
@@ -65,6 +67,7 @@ impl Step {
             to,
             gap: None,
             stamps: Stamps::default(),
+            predecessors: Vec::new(),
         }
     }
 
@@ -123,7 +126,7 @@ pub enum Progress {
     /// The transaction has committed. It has applied all records except the listed ones.
     Applied(Vec<HeldBack>),
     /// The transaction was rolled back, because the database's offset is below [`Step::from`] in some partitions. The
-    /// value holds the database's offsets for those partitions.
+    /// value holds the database's offsets for those partitions. It is empty if only [`Step::predecessors`] is unmet.
     Behind(Offsets),
 }
 
@@ -220,12 +223,13 @@ impl ExpectedOffsets {
     }
 
     /// Returns the steps for an offset check, at most one per partition. If a partition has an expected offset, its
-    /// step verifies that offset and changes nothing. Otherwise the step stores the group's committed offset.
-    pub(super) fn checks(&self) -> Vec<Step> {
+    /// step verifies that offset and changes nothing. Otherwise the step stores the group's committed offset, or else
+    /// the partition's entry in `positions`.
+    pub(super) fn checks(&self, positions: &Offsets) -> Vec<Step> {
         let check = |((topic, partition), expected): (&(String, i32), &Expected)| {
             let (from, to) = match *expected {
                 Expected::AtLeast(offset) => (offset, offset),
-                Expected::Any(committed) => (0, committed?),
+                Expected::Any(committed) => (0, committed.or_else(|| positions.find(topic, *partition))?),
                 Expected::Unknown => return None,
             };
             Some(Step::new(topic, *partition, from, to))
