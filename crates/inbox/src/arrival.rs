@@ -14,6 +14,8 @@ pub struct Arrival<'a> {
     /// The position that the record's first redrive has named, in the topic and partition of `first_place`. The two
     /// can differ after the topic was recreated.
     pub redriven_from: Option<&'a Place>,
+    /// See [`Rank::partition_count`](crate::holds::Rank::partition_count).
+    pub partition_count: i32,
 }
 
 impl<'a> Arrival<'a> {
@@ -21,7 +23,12 @@ impl<'a> Arrival<'a> {
     /// of the same aggregate blocks the event.
     #[must_use]
     pub fn new(envelope: &'a Envelope, first_place: &'a Place, can_be_blocked: bool) -> Self {
-        Self { envelope, first_place: can_be_blocked.then_some(first_place), redriven_from: None }
+        Self {
+            envelope,
+            first_place: can_be_blocked.then_some(first_place),
+            redriven_from: None,
+            partition_count: 0,
+        }
     }
 }
 

@@ -1,23 +1,32 @@
 //! Tracks the aggregates that are blocked by a dead letter.
 //!
 //! An aggregate's records are ordered by their original positions, which are the Kafka partition and offset at which
-//! they were first published. A record keeps its original position when it is redriven (published again from the
-//! dead-letter topic). One rule therefore covers new records, redriven records and duplicates: a record is blocked
-//! while an earlier record of its aggregate is a dead letter. The table `dead_letter_waits` has a row for each dead
-//! letter that blocks its aggregate.
+//! they were first published. [`Rank`] extends that order across partitions. A record keeps its rank when it is
+//! redriven (published again from the dead-letter topic). One rule therefore covers new records, redriven records and
+//! duplicates: a record is blocked while an earlier record of its aggregate is a dead letter. The table
+//! `dead_letter_waits` has a row for each dead letter that blocks its aggregate.
 
 use std::collections::BTreeMap;
 
 use events::Place;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, Value};
 
-use crate::{Arrival, Blocker, encoding::StoredTexts, holds::original_offset};
+use crate::{
+    Arrival, Blocker,
+    encoding::StoredTexts,
+    holds::{Rank, original_offset},
+};
 
 /// A topic and an aggregate id.
 type AggregateKey = (String, String);
-/// The dead letters of one aggregate. The key is a record's original partition and offset. The value is its outbox id,
-/// if it has one.
-type DeadLetters = BTreeMap<(i32, i64), Option<i64>>;
+/// The dead letters of one aggregate. The key is a record's original partition and offset.
+type DeadLetters = BTreeMap<(i32, i64), Hold>;
+
+#[derive(Clone, Copy)]
+struct Hold {
+    rank: Rank,
+    outbox_id: Option<i64>,
+}
 
 /// Returns the dead letter that blocks each event in `batch`, if there is one, and updates `dead_letter_waits`.
 ///
@@ -44,25 +53,26 @@ pub(crate) async fn find_blockers(
         let key = (place.topic.clone(), aggregate.clone());
         let Some(dead_letters) = aggregates.get_mut(&key) else { continue };
         let position = (place.partition, place.offset);
-        // A negative offset is from a deleted topic, in which the aggregate may have had another partition.
-        let earlier = dead_letters.iter().filter(|((partition, offset), _)| {
-            *offset < place.offset && (*partition == place.partition || *offset < 0)
-        });
-        let earliest = earlier.min_by_key(|((_, offset), _)| *offset);
-        *blocker = earliest.map(|((partition, offset), outbox_id)| Blocker {
+        let own = Hold {
+            rank: Rank::new(place, arrival.partition_count),
+            outbox_id: Some(arrival.envelope.outbox_id.0),
+        };
+
+        let earlier = dead_letters.values().filter(|hold| hold.rank.precedes(own.rank));
+        let earliest = earlier.min_by_key(|hold| (hold.rank.generation(), hold.rank));
+        *blocker = earliest.map(|Hold { rank, outbox_id }| Blocker {
             place: Place {
                 topic: place.topic.clone(),
-                partition: *partition,
-                offset: original_offset(*offset),
+                partition: rank.partition,
+                offset: original_offset(rank.offset),
             },
             outbox_id: *outbox_id,
         });
         if blocker.is_some() {
-            let outbox_id = Some(arrival.envelope.outbox_id.0);
-            dead_letters.insert(position, outbox_id);
-            blocked.push(place, aggregate, outbox_id);
+            dead_letters.insert(position, own);
+            blocked.push(&place.topic, aggregate, own);
         } else if dead_letters.remove(&position).is_some() {
-            unblocked.push(place, aggregate, None);
+            unblocked.push(&place.topic, aggregate, own);
         }
     }
     blocked.insert(tx, consumer).await?;
@@ -82,8 +92,9 @@ fn find_old_hold(
     let dead_letters = aggregates.get(&(from.topic.clone(), texts.of(&arrival.envelope.aggregate_id)))?;
 
     let mut old_holds = dead_letters.range((from.partition, i64::MIN)..(from.partition, 0));
-    let ((_, offset), _) = old_holds.find(|((_, offset), held_id)| {
-        original_offset(*offset) == from.offset && held_id.is_none_or(|id| outbox_id == 0 || id == outbox_id)
+    let ((_, offset), _) = old_holds.find(|((_, offset), hold)| {
+        original_offset(*offset) == from.offset
+            && hold.outbox_id.is_none_or(|id| outbox_id == 0 || id == outbox_id)
     })?;
     Some(Place { offset: *offset, ..from.clone() })
 }
@@ -109,8 +120,8 @@ async fn lock_dead_letters(
     let sql = include_str!("../sql/lock_waits.sql");
     for row in tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await? {
         let key: AggregateKey = (row.try_get("", "topic")?, row.try_get("", "aggregate_id")?);
-        let position: (i32, i64) = (row.try_get("", "partition")?, row.try_get("", "record_offset")?);
-        found.entry(key).or_default().insert(position, row.try_get("", "outbox_id")?);
+        let hold = Hold { rank: Rank::of_row(&row)?, outbox_id: row.try_get("", "outbox_id")? };
+        found.entry(key).or_default().insert((hold.rank.partition, hold.rank.offset), hold);
     }
     Ok(found)
 }
@@ -124,24 +135,26 @@ struct WaitRows {
     offsets: Vec<i64>,
     /// 0 means that the record has no outbox id. Real ids start at 1.
     outbox_ids: Vec<i64>,
+    partition_counts: Vec<i32>,
 }
 
 impl WaitRows {
-    fn push(&mut self, place: &Place, aggregate: &str, outbox_id: Option<i64>) {
-        self.topics.push(place.topic.clone());
+    fn push(&mut self, topic: &str, aggregate: &str, Hold { rank, outbox_id }: Hold) {
+        self.topics.push(topic.to_owned());
         self.aggregates.push(aggregate.to_owned());
-        self.partitions.push(place.partition);
-        self.offsets.push(place.offset);
+        self.partitions.push(rank.partition);
+        self.offsets.push(rank.offset);
+        self.partition_counts.push(rank.partition_count);
         self.outbox_ids.push(outbox_id.unwrap_or_default());
     }
 
     async fn insert(self, db: &impl ConnectionTrait, consumer: &str) -> Result<(), DbErr> {
-        let outbox_ids = self.outbox_ids.clone();
-        self.execute(db, consumer, include_str!("../sql/insert_waits.sql"), Some(outbox_ids.into())).await
+        let extra_values = vec![self.outbox_ids.clone().into(), self.partition_counts.clone().into()];
+        self.execute(db, consumer, include_str!("../sql/insert_waits.sql"), extra_values).await
     }
 
     async fn delete(self, db: &impl ConnectionTrait, consumer: &str) -> Result<(), DbErr> {
-        self.execute(db, consumer, include_str!("../sql/delete_waits.sql"), None).await
+        self.execute(db, consumer, include_str!("../sql/delete_waits.sql"), Vec::new()).await
     }
 
     async fn execute(
@@ -149,7 +162,7 @@ impl WaitRows {
         db: &impl ConnectionTrait,
         consumer: &str,
         sql: &'static str,
-        extra_value: Option<Value>,
+        extra_values: Vec<Value>,
     ) -> Result<(), DbErr> {
         if self.topics.is_empty() {
             return Ok(());
@@ -161,7 +174,7 @@ impl WaitRows {
             self.partitions.into(),
             self.offsets.into(),
         ];
-        let values = values.into_iter().chain(extra_value);
+        let values = values.into_iter().chain(extra_values);
         db.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await.map(drop)
     }
 }

@@ -1,6 +1,8 @@
 //! Stores the offset up to which a consumer group has applied each Kafka partition's records. A consumer uses these
 //! offsets to detect that its database was restored from a backup, or that a topic was recreated.
 
+use std::collections::BTreeMap;
+
 use events::Place;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, FromQueryResult, Statement, Value};
 use uuid::Uuid;
@@ -71,6 +73,22 @@ pub async fn advance_offsets(
     let values: [Value; 5] = [consumer.into(), group.into(), topics.into(), partitions.into(), next.into()];
     let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
     rows.iter().map(|row| StoredOffset::from_query_result(row, "")).collect()
+}
+
+/// Returns the next offset to apply in each partition of the topic with the id `topic_id`.
+pub async fn read_offsets(
+    db: &impl ConnectionTrait,
+    consumer: &str,
+    group: &str,
+    topic: &str,
+    topic_id: Option<u128>,
+) -> Result<BTreeMap<i32, i64>, DbErr> {
+    let sql = "select partition, next_offset from inbox_offsets
+                where (consumer, consumer_group, topic) = ($1, $2, $3) and (topic_id = $4::uuid) is not false";
+    let values: [Value; 4] =
+        [consumer.into(), group.into(), topic.into(), topic_id.map(Uuid::from_u128).into()];
+    let rows = db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    rows.iter().map(|row| Ok((row.try_get("", "partition")?, row.try_get("", "next_offset")?))).collect()
 }
 
 /// Stores the topic's id in the offset rows of `partitions`. Returns true if the topic was recreated. Each of its

@@ -127,6 +127,27 @@ async fn redrive_after_a_newer_event_of_the_key_needs_a_flag() {
     assert_eq!(testkit::read(&consumer.topic).await.len(), 10);
 }
 
+/// The dead letter topic keeps its one partition.
+#[tokio::test]
+async fn redrive_after_a_newer_event_in_the_keys_next_partition_needs_a_flag() {
+    let consumer = Consumer::new("a").await;
+    let now = humantime::format_rfc3339(SystemTime::now()).to_string();
+    let headers = Headers::default()
+        .with(header::CREATED_AT, &now)
+        .with(header::DEAD_REASON, "a constraint refused it")
+        .with(header::DEAD_AT, &now)
+        .with(header::DEAD_ORIGIN, format!("{}/0/0", consumer.topic))
+        .with(header::DEAD_CONSUMER, &consumer.name);
+    let letter = Record::new(&consumer.dead_letter_topic, b"a", b"{}", headers);
+
+    admin::add_partitions(&consumer.kafka, &consumer.topic, 2).await.unwrap();
+    let moved = Record::new(&consumer.topic, b"a", b"{}", Headers::default().with(header::AFTER, ";2;0:1"));
+    testkit::send(&consumer.kafka, vec![letter, Record { partition: Some(1), ..moved }]).await;
+
+    let refusal = consumer.run("dlq redrive --all").await.unwrap_err();
+    assert!(refusal.contains(&format!("a newer record at {}/1/0", consumer.topic)), "{refusal}");
+}
+
 #[tokio::test]
 async fn redrive_into_a_recreated_topic_that_has_the_key_needs_a_flag() {
     let consumer = Consumer::new("a").await;

@@ -37,6 +37,9 @@ impl Consumer {
         if let Some(isolation) = &self.isolation {
             consumer.evidence = Arc::clone(&isolation.evidence);
         }
+        // A caller that recovers in its own way brings a restored database up to Kafka's offsets.
+        consumer.stored_offsets = self.rewinds.then(|| self.stored_offsets());
+
         let decode = |record: &Received| self.decode(handler, record);
         let process = |records, steps| self.process(handler, records, steps, mode);
         let block_aggregate = |record| self.block_aggregate(record);
@@ -67,6 +70,7 @@ impl Consumer {
             place: record.place(),
             first_place: record.first_place(),
             redriven_from: record.redriven_from(),
+            partition_count: record.partition_count(),
         }))
     }
 
@@ -215,6 +219,7 @@ impl Consumer {
             record.aggregate(),
             &record.first_place(),
             record.redriven_from().as_ref(),
+            record.partition_count(),
             record.outbox_id(),
         )
         .await;

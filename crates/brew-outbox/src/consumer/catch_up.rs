@@ -3,6 +3,9 @@
 //! A redrive alone cannot free a busy aggregate. A new record arrives before the copies do, becomes a dead letter, and
 //! blocks the aggregate again. The consumer therefore reads the held records from their original positions.
 //!
+//! That includes the partitions to which the key has moved, whichever member owns them. Their copies may have arrived
+//! first, and become dead letters again.
+//!
 //! The inbox still enforces their order. If a record is missing or fails, it and its successors stay dead letters.
 
 use std::{
@@ -12,7 +15,7 @@ use std::{
 };
 
 use events::{EventId, Place};
-use inbox::holds::held_offsets;
+use inbox::holds::{Rank, held_records};
 use messaging::{
     Offsets, Received,
     consumer::{HeldBack, Progress, Step},
@@ -28,7 +31,9 @@ use super::{
 
 /// No transaction starts after this time, because the member's other records wait meanwhile.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-const MAX_RECORDS_PER_PARTITION: i64 = 20_000;
+const MAX_RECORDS: i64 = 20_000;
+/// Another member can hold further records of a moved key meanwhile, so one round may not free it.
+const MAX_ROUNDS: usize = 3;
 
 /// The catch-up after one committed batch.
 pub(super) struct CatchUp<'a, H> {
@@ -55,7 +60,7 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
     /// Catches up on the redriven aggregates of `batch`. Removes the records that need no dead letter from `held`.
     pub(super) async fn run(mut self, batch: &[Arc<Option<Decoded<H::Event>>>], held: &mut Vec<HeldBack>) {
         for (last, aggregates) in redriven_aggregates(batch, held) {
-            if let Err(error) = self.read_partition(&last, aggregates).await {
+            if let Err(error) = self.catch_up(&last, aggregates).await {
                 tracing::warn!(%error, place = %last, "failed to read held records; they stay dead letters");
             }
         }
@@ -65,16 +70,45 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
         });
     }
 
-    async fn read_partition(&mut self, last: &Place, aggregates: Vec<String>) -> Result<(), Failure> {
-        let consumer = self.consumer;
-        let query = held_offsets(&consumer.db, consumer.name, aggregates, last, MAX_RECORDS_PER_PARTITION);
-        let mut held = timeout_at(self.deadline, query).await.map_err(Failure::unavailable)??;
-        let Some(lowest) = held.keys().next().copied() else { return Ok(()) };
+    async fn catch_up(&mut self, last: &Place, mut aggregates: Vec<String>) -> Result<(), Failure> {
+        let Consumer { db, name, options, .. } = self.consumer;
+        for _ in 0..MAX_ROUNDS {
+            let query = held_records(db, name, &options.group, &aggregates, last, MAX_RECORDS);
+            let held = timeout_at(self.deadline, query).await.map_err(Failure::unavailable)??;
+            let freed_before = self.freed.len();
+
+            let is_same_run = |one: &Rank, next: &Rank| {
+                (one.partition_count, one.partition) == (next.partition_count, next.partition)
+            };
+            for run in held.chunk_by(|(one, _), (next, _)| is_same_run(one, next)) {
+                let wanted = run.iter().filter(|(_, aggregate)| aggregates.contains(aggregate));
+                let wanted = wanted.map(|(rank, aggregate)| (rank.offset, aggregate.clone())).collect();
+                let failed = self.read_partition(&last.topic, run[0].0.partition, wanted).await?;
+                aggregates.retain(|aggregate| !failed.contains(aggregate));
+            }
+
+            let has_moved = held.iter().any(|(rank, _)| rank.partition != last.partition);
+            if !has_moved || self.freed.len() == freed_before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `held` maps each offset to its aggregate. Returns the aggregates that have failed.
+    async fn read_partition(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        mut held: BTreeMap<i64, String>,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let mut failed = BTreeSet::new();
+        let Some(lowest) = held.keys().next().copied() else { return Ok(failed) };
         let highest = held.keys().next_back().copied().unwrap_or(lowest);
 
-        let from = Offsets::from_iter([(last.topic.as_str(), last.partition, lowest)]);
-        let to = Offsets::from_iter([(last.topic.as_str(), last.partition, highest + 1)]);
-        let mut reader = RangeReader::new(&consumer.kafka, &last.topic, &from, &to);
+        let from = Offsets::from_iter([(topic, partition, lowest)]);
+        let to = Offsets::from_iter([(topic, partition, highest + 1)]);
+        let mut reader = RangeReader::new(&self.consumer.kafka, topic, &from, &to);
         while !held.is_empty() {
             self.check_deadline()?;
             let read = timeout_at(self.deadline, reader.next_batch()).await.map_err(Failure::unavailable)?;
@@ -93,10 +127,11 @@ impl<'a, H: BatchHandler> CatchUp<'a, H> {
                 if let Err(error) = self.apply(&aggregate, &records).await {
                     tracing::warn!(%error, ?aggregate, "failed to apply held records; they stay dead letters");
                     held.retain(|_, other| *other != aggregate);
+                    failed.insert(aggregate);
                 }
             }
         }
-        Ok(())
+        Ok(failed)
     }
 
     async fn apply(&mut self, aggregate: &str, records: &[Received]) -> Result<(), Failure> {

@@ -89,4 +89,5 @@ pub(super) struct Decoded<E> {
     pub(super) place: Place,
     pub(super) first_place: Place,
     pub(super) redriven_from: Option<Place>,
+    pub(super) partition_count: i32,
 }

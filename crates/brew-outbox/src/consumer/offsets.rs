@@ -1,23 +1,23 @@
 //! Stores the consumer's offsets in its database as well as in Kafka, so that the consumer can detect a database
 //! restore or a recreated topic. The protocol is explained in `messaging/src/consumer/tracking.rs`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use events::Place;
 use inbox::{
     gaps::{count_gaps, record_gap},
     holds::make_holds_old,
-    offsets::{StoredOffset, advance_offsets, store_topic_id},
+    offsets::{StoredOffset, advance_offsets, read_offsets, store_topic_id},
     stamps::{Stamp, has_stamps, store_stamps},
 };
 use messaging::{
     Offsets,
-    consumer::{Progress, Stamps, Step},
+    consumer::{Progress, Stamps, Step, StoredOffsets},
     processing::report_gaps,
 };
 use sea_orm::{DatabaseTransaction, DbErr};
 
-use super::Consumer;
+use super::{Consumer, failure::Failure};
 
 impl Consumer {
     /// Stores each partition's new offset from `steps`. If the database has lost transactions or a topic was
@@ -32,6 +32,10 @@ impl Consumer {
         if !has_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.expected)).await? {
             let held = steps.iter().filter(|step| step.stamps.expected.is_some());
             return Ok(Some(held.map(|step| (step.topic.as_str(), step.partition, step.from)).collect()));
+        }
+
+        if !self.has_predecessors(tx, steps).await? {
+            return Ok(Some(Offsets::default()));
         }
 
         for step in steps {
@@ -74,6 +78,28 @@ impl Consumer {
 
         store_stamps(tx, self.name, group, &select_stamps(steps, |stamps| stamps.new)).await?;
         Ok(None)
+    }
+
+    /// Whether the database still has the predecessors of the moved keys. A restore may have removed them.
+    async fn has_predecessors(&self, tx: &DatabaseTransaction, steps: &[Step]) -> Result<bool, DbErr> {
+        for step in steps.iter().filter(|step| !step.predecessors.is_empty()) {
+            let stored = read_offsets(tx, self.name, &self.options.group, &step.topic, step.topic_id).await?;
+            if step.predecessors.iter().any(|(partition, end)| stored.get(partition) < Some(end)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) fn stored_offsets(&self) -> StoredOffsets {
+        let consumer = self.clone();
+        Arc::new(move |topic, topic_id| {
+            let Self { db, name, options, .. } = consumer.clone();
+            Box::pin(async move {
+                let read = database::with_timeout(read_offsets(&db, name, &options.group, &topic, topic_id));
+                read.await.map_err(|error| Failure::from(error).error)
+            })
+        })
     }
 
     /// Stores the topic ids that the rows in `stored` lack. Returns true if that has reset a recreated topic's offsets.

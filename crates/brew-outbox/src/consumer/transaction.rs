@@ -54,6 +54,7 @@ impl Consumer {
         let waits = self.options.dead_letter_aggregates_wait;
         let arrivals = records.iter().map(|one| Arrival {
             redriven_from: one.redriven_from.as_ref(),
+            partition_count: one.partition_count,
             ..Arrival::new(&one.envelope, &one.first_place, waits)
         });
         let accepted = inbox::accept(&tx, self.name, self.identity, &Vec::from_iter(arrivals)).await?;

@@ -48,8 +48,9 @@ async fn consumer_applies_and_blocks_keys_outside_the_encoding() {
     let decider = Decider { who: "ada", why: "unlucky" };
     inbox::decisions::record_decision(&mut client, "tea", Action::Discard, letter, decider).await.unwrap();
 
-    let held = inbox::holds::held_offsets(&pool, "tea", vec!["茶".to_owned()], &places[1], 10).await.unwrap();
-    assert_eq!(Vec::from_iter(held.into_values()), ["茶"]);
+    let held =
+        inbox::holds::held_records(&pool, "tea", "tea", &["茶".to_owned()], &places[1], 10).await.unwrap();
+    assert_eq!(Vec::from_iter(held.iter().map(|(_, key)| key)), ["茶"]);
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ mod encoding;
 mod event_ids;
 mod grants;
 mod isolation;
+mod moved_keys;
 mod private_data;
 mod released_examples;
 mod restore;

@@ -42,7 +42,7 @@ async fn deliver(pool: &DatabaseConnection, offsets: &[i64]) -> Vec<String> {
 }
 
 async fn block_at(pool: &DatabaseConnection, offset: i64) {
-    record_dead_letter(pool, CONSUMER, Some("order-1"), &place(offset), None, Some(offset)).await.unwrap();
+    record_dead_letter(pool, CONSUMER, Some("order-1"), &place(offset), None, 0, Some(offset)).await.unwrap();
 }
 
 async fn open() -> (TestDatabase, DatabaseConnection) {
@@ -120,11 +120,37 @@ async fn dead_letter_does_not_block_unrelated_records() {
     let later = place(9);
     let batch = [Arrival::new(&event, &later, true)];
     assert_eq!(inbox::accept(&tx, "d", inbox::Identity::OutboxRow, &batch).await.unwrap(), [Accepted::New]);
-    let batch = [Arrival { envelope: &event, first_place: None, redriven_from: None }];
+    let batch = [Arrival { envelope: &event, first_place: None, redriven_from: None, partition_count: 0 }];
     assert_eq!(
         inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &batch).await.unwrap(),
         [Accepted::New]
     );
+}
+
+/// The key was in partition 1 at first, then in partition 2, and is now in partition 1 again.
+#[tokio::test]
+async fn holds_order_a_key_across_partitions_even_if_an_old_consumer_wrote_them() {
+    let (database, pool) = open().await;
+    let old_holds = format!(
+        "insert into dead_letter_waits (consumer, topic, aggregate_id, partition, record_offset)
+         values ('{CONSUMER}', '{TOPIC}', 'order-1', 1, 50), ('{CONSUMER}', '{TOPIC}', 'order-1', 2, 0)"
+    );
+    database.execute(&old_holds).await;
+    let is_new = async |number, partition, offset, partition_count| {
+        let (event, place) = (envelope(number, "a", number as u128), Place { partition, ..place(offset) });
+        let arrival = Arrival { partition_count, ..Arrival::new(&event, &place, true) };
+        let tx = pool.begin().await.unwrap();
+        let accepted = inbox::accept(&tx, CONSUMER, inbox::Identity::OutboxRow, &[arrival; 2]).await.unwrap();
+        tx.commit().await.unwrap();
+        accepted[0] == Accepted::New
+    };
+
+    assert!(!is_new(3, 1, 51, 4).await);
+    assert!(!is_new(2, 2, 0, 3).await);
+    assert!(is_new(1, 1, 50, 0).await);
+    assert!(!is_new(3, 1, 51, 4).await);
+    assert!(is_new(2, 2, 0, 3).await);
+    assert!(is_new(3, 1, 51, 4).await);
 }
 
 /// In contrast, the aggregate stays blocked when a redrive is recorded, because the record has not been applied yet.
@@ -165,7 +191,7 @@ async fn record_that_is_redriven_into_a_recreated_topic_takes_its_old_hold() {
     let holds = "select count(*) from dead_letter_waits";
     let (event, current, old) = (envelope(5, "a", 5), place(2), place(5));
 
-    record_dead_letter(&pool, CONSUMER, Some("order-1"), &current, Some(&old), Some(5)).await.unwrap();
+    record_dead_letter(&pool, CONSUMER, Some("order-1"), &current, Some(&old), 0, Some(5)).await.unwrap();
     assert_eq!(database.number(holds).await, 2);
 
     let copy = Arrival { redriven_from: Some(&old), ..Arrival::new(&event, &current, true) };

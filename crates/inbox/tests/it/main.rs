@@ -25,8 +25,10 @@ fn envelope(id: i64, source: &str, event: u128) -> Envelope {
 
 /// Accepts `batch`, and returns for each event whether it is new.
 async fn accept(tx: &DatabaseTransaction, consumer: &str, batch: &[&Envelope]) -> Vec<bool> {
-    let arrivals: Vec<Arrival<'_>> =
-        batch.iter().map(|envelope| Arrival { envelope, first_place: None, redriven_from: None }).collect();
+    let arrivals: Vec<Arrival<'_>> = batch
+        .iter()
+        .map(|envelope| Arrival { envelope, first_place: None, redriven_from: None, partition_count: 0 })
+        .collect();
     let accepted = inbox::accept(tx, consumer, inbox::Identity::OutboxRow, &arrivals).await.unwrap();
     accepted.iter().map(|outcome| *outcome == Accepted::New).collect()
 }

@@ -126,7 +126,7 @@ async fn inbox_accepts_no_event_while_its_primary_key_is_missing() {
         &tx,
         "c",
         inbox::Identity::OutboxRow,
-        &[inbox::Arrival { envelope: &envelope, first_place: None, redriven_from: None }],
+        &[inbox::Arrival { envelope: &envelope, first_place: None, redriven_from: None, partition_count: 0 }],
     )
     .await;
     let Err(inbox::Error::Accept(error)) = error else { panic!("{error:?}") };

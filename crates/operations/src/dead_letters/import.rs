@@ -105,7 +105,7 @@ async fn select_successors(queue: &mut Queue, has_key: KeyFilter<'_>) -> Result<
         if !has_key(entry) || !holds.contains(&entry.first_position()) {
             return false;
         }
-        let key = (entry.identity.partition, entry.identity.key);
+        let key = (entry.identity.rank.partition, entry.identity.key);
         if !entry.is_blocked {
             failed_keys.insert(key);
         }

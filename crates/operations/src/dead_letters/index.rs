@@ -6,10 +6,10 @@ use std::{
 };
 
 use database::Decider;
-use events::{EventId, Place, header};
+use events::{EventId, header};
 use inbox::{
     Parameters, Session,
-    holds::original_offset,
+    holds::{Rank, original_offset},
     reasons::{ID_IN_REASON, is_blocked_reason},
 };
 use messaging::{KafkaOptions, Offsets, Received, dead_letter::DeadLetter, reader::RangeReader};
@@ -18,6 +18,7 @@ use tokio_postgres::{Client, Row, types::Type};
 use super::{
     Subscription,
     letter::{SKIPPED_REASON, envelope},
+    replacement::with_decisions,
 };
 use crate::{
     Result,
@@ -37,8 +38,7 @@ const BATCH_BYTES: usize = 8 << 20;
 const DECIDED: &str = "
     select array(select number - 1
                    from unnest($2, $3, $4) with ordinality as letter (partition, record_offset, origin, number)
-                   join dead_letter_decisions using (partition, record_offset, origin)
-                  where topic = $1)";
+                   join decisions using (partition, record_offset, origin))";
 
 const RECORD_HEALED: &str = "
     insert into dead_letter_decisions (action, topic, partition, record_offset, origin, by_whom, why)
@@ -72,9 +72,7 @@ pub(super) async fn holds(session: Session<'_>, topic: &str) -> Result<BTreeSet<
 /// What all dead letters of one record have in common. The derived order is the order for a redrive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Identity {
-    /// The partition and offset at which the record was first published.
-    pub(super) partition: i32,
-    pub(super) offset: i64,
+    pub(super) rank: Rank,
     /// Hashes of the key and the value. The position is not enough, because it comes from a header.
     pub(super) key: u64,
     value: u64,
@@ -102,11 +100,10 @@ pub struct Entry {
 
 impl Entry {
     fn new(letter: &DeadLetter, bytes: usize) -> Self {
-        let DeadLetter { received, origin, first_place: Place { partition, offset, .. }, .. } = letter;
+        let DeadLetter { received, origin, first_place, .. } = letter;
         Self {
             identity: Identity {
-                partition: *partition,
-                offset: *offset,
+                rank: Rank::new(first_place, received.partition_count()),
                 key: hash(&received.key),
                 value: hash(&received.payload),
             },
@@ -124,11 +121,11 @@ impl Entry {
     }
 
     pub(super) fn first_position(&self) -> Position {
-        Position { partition: self.identity.partition, offset: self.identity.offset }
+        Position { partition: self.identity.rank.partition, offset: self.identity.rank.offset }
     }
 
     pub(super) fn was_redriven(&self) -> bool {
-        self.origin_offset != self.identity.offset
+        self.origin_offset != self.identity.rank.offset
     }
 
     /// A hash that a dead letter shares only with its renewed copies. Without a time, a copy looks like a new failure.
@@ -246,7 +243,7 @@ pub(crate) async fn read(
             (&offsets, Type::INT8_ARRAY),
             (&origins, Type::TEXT_ARRAY),
         ];
-        let decided = client.query_typed_one(DECIDED, values).await;
+        let decided = client.query_typed_one(&with_decisions(DECIDED), values).await;
         let decided: Vec<i64> = decided.context("failed to read decisions")?.try_get(0)?;
         let decided = BTreeSet::from_iter(decided);
         decided_count += decided.len();

@@ -1,17 +1,17 @@
 //! Finds the reasons why a redrive could do harm. An operator can override each of them with a flag.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    time::{Duration, SystemTime},
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use events::{EventId, Place};
-use inbox::{Session, watches};
-use messaging::{Offsets, reader::RangeReader};
+use events::EventId;
+use inbox::{Session, holds::Rank, watches};
+use messaging::{Offsets, group::Group, reader::RangeReader};
 
 use super::{
     Queue,
-    index::{self, Entry, Position},
+    index::{self, Entry, Identity, Position},
 };
 use crate::{
     Result, compaction,
@@ -24,6 +24,9 @@ use crate::{
 /// The default of `inbox.longest_replay_ms`.
 const LONGEST_REPLAY: Duration = Duration::from_secs(14 * 24 * 3600);
 
+/// How far a publisher's clock may be behind its database's.
+const CLOCK_SKEW: Duration = Duration::from_mins(1);
+
 /// Returns why `entries` must not be redriven: their topic is compacted, and has a newer record of one of their
 /// keys.
 pub async fn compaction_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<String>> {
@@ -35,7 +38,7 @@ pub async fn compaction_objection(queue: &Queue, entries: &[Entry]) -> Result<Op
 
 async fn has_newer_record(queue: &Queue, entries: &[Entry]) -> Result<bool> {
     let newest: HashMap<u64, i64> =
-        entries.iter().map(|entry| (entry.identity.key, entry.identity.offset)).collect();
+        entries.iter().map(|entry| (entry.identity.key, entry.identity.rank.offset)).collect();
     let mut reader = whole_topic(&queue.kafka, &queue.event_topic).await?;
     while let Some(records) = reader.next_batch().await? {
         for record in records {
@@ -55,51 +58,50 @@ pub async fn order_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<
     // The shop's sagas accept their events in any order.
     let is_shop = shop::CONSUMERS.contains(&(topic, queue.consumer.as_str()));
 
-    // `entries` are in the order of their offsets, so the first one of a key or a partition is its oldest.
-    let mut oldest_of_key = HashMap::new();
-    let mut oldest_of_partition = HashMap::new();
-    for entry in entries {
+    let is_unsafe = |entry: &&Entry| {
         let is_safe = is_shop || holds.contains(&entry.first_position());
-        if (entry.was_skipped || !is_safe) && !entry.has_key(b"") {
-            let one = entry.identity;
-            oldest_of_key.entry((one.partition, one.key)).or_insert(one.offset);
-            oldest_of_partition.entry(one.partition).or_insert(one.offset);
-        }
-    }
-    if oldest_of_key.is_empty() {
+        (entry.was_skipped || !is_safe) && !entry.has_key(b"")
+    };
+    let unsafe_entries = Vec::from_iter(entries.iter().filter(is_unsafe));
+    if unsafe_entries.is_empty() {
         return Ok(None);
     }
 
     let retained = ranges::retained(&queue.kafka, topic).await?;
-    let mut firsts = Vec::new();
-    for (_, partition, end) in retained.end.iter() {
-        let Some(oldest) = oldest_of_partition.get(&partition) else { continue };
-        firsts.push((topic, partition, oldest.saturating_add(1).clamp(0, end)));
+    let mut oldest_of_key = HashMap::<u64, BTreeMap<i32, Rank>>::new();
+    let mut firsts = BTreeMap::new();
+    for Entry { identity: Identity { rank, key, .. }, .. } in &unsafe_entries {
+        // A position beyond the end is from before the topic was recreated, so every record is newer.
+        let is_old = rank.offset >= retained.end.get(topic, rank.partition);
+        let offset = if is_old { -1 } else { rank.offset };
+        let oldest = oldest_of_key.entry(*key).or_default().entry(rank.partition).or_insert(*rank);
+        oldest.offset = oldest.offset.min(offset);
+        let first = firsts.entry(rank.partition).or_insert(i64::MAX);
+        *first = (offset + 1).clamp(0, *first);
     }
-    // A position beyond the end is from before the topic was recreated, so every record is newer.
-    for ((partition, _), oldest) in &mut oldest_of_key {
-        if *oldest >= retained.end.get(topic, *partition) {
-            *oldest = -1;
-            firsts.push((topic, *partition, 0));
-        }
-    }
-    let from = Offsets::from_iter(firsts);
-    let to = from.zip(&retained.end, |_, end| end);
-    if from.zip(&retained.start, i64::max) != from {
+    if firsts.iter().any(|(partition, first)| *first < retained.start.get(topic, *partition)) {
         return Ok(Some(format!(
             "Kafka has deleted records of {topic} that may be newer than a dead letter"
         )));
     }
+
+    let since = starts_of_moved_keys(queue, &unsafe_entries).await?;
+    let to = retained.end;
+    let from = Offsets::from_iter(to.iter().map(|(_, partition, end)| {
+        let own = firsts.get(&partition).copied().unwrap_or(end);
+        let moved = since.as_ref().map_or(end, |since| since.get(topic, partition));
+        (topic, partition, own.min(moved))
+    }));
 
     let unapplied: BTreeSet<Position> =
         entries.iter().chain(&queue.unselected).map(Entry::first_position).collect();
     let mut reader = RangeReader::new(&queue.kafka, topic, &from, &to);
     while let Some(records) = reader.next_batch().await? {
         for record in records {
-            let Place { partition, offset, .. } = record.first_place();
-            let is_newer =
-                oldest_of_key.get(&(partition, hash(&record.key))).is_some_and(|oldest| *oldest < offset);
-            if is_newer && !unapplied.contains(&Position { partition, offset }) {
+            let Some(oldest) = oldest_of_key.get(&hash(&record.key)) else { continue };
+            let rank = Rank::new(&record.first_place(), record.partition_count());
+            let is_newer = oldest.values().any(|oldest| oldest.precedes(rank));
+            if is_newer && !unapplied.contains(&Position { partition: rank.partition, offset: rank.offset }) {
                 return Ok(Some(format!(
                     "the key {:.200} has a newer record at {}, so {} would apply its older event out of order",
                     String::from_utf8_lossy(&record.key),
@@ -110,6 +112,15 @@ pub async fn order_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<
         }
     }
     Ok(None)
+}
+
+/// Where newer records of the keys of `entries` can begin, in any partition. Only an outbox moves keys.
+async fn starts_of_moved_keys(queue: &Queue, entries: &[&Entry]) -> Result<Option<Offsets>> {
+    let Some(oldest) = entries.iter().filter_map(|entry| entry.created_at).min() else { return Ok(None) };
+    let since = oldest.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(CLOCK_SKEW);
+
+    let group = Group::new(&queue.kafka, &queue.consumer)?;
+    Ok(Some(group.at_time(std::slice::from_ref(&queue.event_topic), since.as_millis() as i64).await?))
 }
 
 /// Returns why `entries` need `--even-if-pruned`: a consumer may have applied one of them, and pruned its id since.
@@ -131,7 +142,8 @@ async fn age_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<String
 
     let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age > LONGEST_REPLAY);
     let may_be_pruned = |entry: &&Entry| {
-        let has_expired = entry.identity.offset < starts.get(&queue.event_topic, entry.identity.partition);
+        let Position { partition, offset } = entry.first_position();
+        let has_expired = offset < starts.get(&queue.event_topic, partition);
         is_old(entry.created_at.unwrap_or(entry.written_at)) || is_undated(entry) && has_expired
     };
     Ok(entries.iter().find(may_be_pruned).map(|entry| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use database::Decider;
 use events::{EventId, Place};
-use inbox::{Session, escape_text};
+use inbox::{Session, escape_text, holds::Rank};
 use messaging::{KafkaOptions, Offsets, dead_letter::DeadLetter, reader::RangeReader};
 use tokio_postgres::Client;
 
@@ -124,9 +124,10 @@ impl Queue {
     /// Whether an earlier dead letter with the same key is not selected.
     pub(crate) fn has_unselected_before(&self, letter: &DeadLetter) -> bool {
         let key = hash(&letter.received.key);
+        let rank = Rank::new(&letter.first_place, letter.received.partition_count());
         self.unselected
             .iter()
-            .any(|Entry { identity, .. }| identity.key == key && identity.offset < letter.first_place.offset)
+            .any(|Entry { identity, .. }| identity.key == key && identity.rank.precedes(rank))
     }
 
     pub(crate) fn attempts(&self, letter: &DeadLetter) -> usize {

@@ -161,7 +161,7 @@ async fn accept(db: &DatabaseConnection, is_sql: bool, envelopes: &[Envelope]) -
 async fn accept_in_rust(tx: &DatabaseTransaction, envelopes: &[Envelope]) -> anyhow::Result<usize> {
     let arrivals: Vec<_> = envelopes
         .iter()
-        .map(|envelope| Arrival { envelope, first_place: None, redriven_from: None })
+        .map(|envelope| Arrival { envelope, first_place: None, redriven_from: None, partition_count: 0 })
         .collect();
     let accepted = inbox::accept(tx, "rust", inbox::Identity::OutboxRow, &arrivals).await?;
     Ok(accepted.iter().filter(|one| one.is_new() == Some(true)).count())

@@ -1,0 +1,1 @@
+alter table dead_letter_waits drop column partition_count;
