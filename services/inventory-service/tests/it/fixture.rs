@@ -124,7 +124,7 @@ impl Order {
         self
     }
 
-    fn record<'a>(&'a self, topic: &'a str) -> Record<'a> {
+    pub(crate) fn record<'a>(&'a self, topic: &'a str) -> Record<'a> {
         let headers = self.headers.iter().map(|(name, value)| (*name, value));
         Record::new(topic, self.key.as_bytes(), &self.payload, headers.collect())
     }

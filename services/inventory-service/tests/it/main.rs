@@ -6,6 +6,7 @@ mod delivery;
 mod fixture;
 mod identity;
 mod locks;
+mod moved_keys;
 mod poison;
 mod process;
 mod redrive;

@@ -1,12 +1,12 @@
 //! One run of the restore check. `mod.rs` defines the terms.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use database::errors::{database_error, lets_event_wait};
 use events::{Envelope, Event, Place};
 use inbox::{Accepted, Arrival, holds::record_dead_letter};
 use messaging::{
-    Offsets, Received,
+    Offsets, Received, admin,
     consumer::{ApplyError, ErrorKind},
     dead_letter::{DeadLetter, DeadLetters},
     group::Group,
@@ -19,6 +19,7 @@ use super::{
     Delivery, Rebuild,
     checkpoint::inherited_dead_letter_offsets,
     deferred::Deferred,
+    rounds::Rounds,
     store::{self, State, record_finding},
 };
 use crate::recovery::{Error, Participant};
@@ -38,8 +39,10 @@ impl RecordId {
     }
 }
 
-/// A topic with more dead letters than this is replayed in several passes, which limits the memory.
-const DEAD_LETTERS_PER_PASS: usize = 50_000;
+/// A topic with more dead letters than this is replayed in several rounds, which limits the memory.
+const DEAD_LETTERS_PER_ROUND: usize = 50_000;
+
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Replayed {
     Applied,
@@ -67,9 +70,17 @@ impl<R: Rebuild> Check<'_, R> {
         let starts = self.group.starts(&topics).await?;
         let from = self.first_unchecked(&topics, &starts, &ends).await?;
 
-        let mut output = RangeReader::new(kafka, output_topic, &from, &ends);
-        while let Some(records) = output.next_batch().await? {
-            database::with_timeout(self.adopt(&records)).await?;
+        let names = Vec::from_iter(topics.iter().map(String::as_str));
+        let described = admin::describe_topics(kafka, &names, DESCRIBE_TIMEOUT).await?;
+        let id_of = |topic: &str| described.get(topic).and_then(|found| found.id);
+
+        let mut rounds = Rounds::new(output_topic, id_of(output_topic), &from, &ends);
+        while let Some(from) = rounds.next_starts() {
+            let mut output = RangeReader::new(kafka, output_topic, &from, &ends);
+            while let Some(records) = rounds.next_batch(&mut output).await? {
+                database::with_timeout(self.adopt(&records)).await?;
+            }
+            rounds.finish(&ends);
         }
         database::with_timeout(self.end_adoption()).await?;
 
@@ -77,21 +88,18 @@ impl<R: Rebuild> Check<'_, R> {
         let to = if self.replay_to_end { &ends } else { &committed };
         let mut deferred = Deferred::default();
         for topic in &consumer.topics {
-            let mut from = to.zip(&from, |_, first| first);
-            loop {
+            let mut rounds = Rounds::new(topic, id_of(topic), &from, to);
+            while let Some(from) = rounds.next_starts() {
                 let dead_letters = self.dead_letters(topic, &from).await?;
-                let last = dead_letters.last().filter(|_| dead_letters.len() >= DEAD_LETTERS_PER_PASS);
+                let last = dead_letters.last().filter(|_| dead_letters.len() >= DEAD_LETTERS_PER_ROUND);
                 let limit = last.map_or(i64::MAX, |last| last.offset.saturating_add(1));
-                let pass_end = to.zip(to, |end, _| end.min(limit));
-                let mut input = RangeReader::new(kafka, topic, &from, &pass_end);
-                while let Some(records) = input.next_batch().await? {
+                let round_end = to.zip(to, |end, _| end.min(limit));
+                let mut input = RangeReader::new(kafka, topic, &from, &round_end);
+                while let Some(records) = rounds.next_batch(&mut input).await? {
                     database::with_timeout(self.replay(records, &dead_letters, &committed, &mut deferred))
                         .await?;
                 }
-                if pass_end == *to {
-                    break;
-                }
-                from = from.zip(to, |first, _| first.max(limit));
+                rounds.finish(&round_end);
             }
         }
         deferred.confirm_unconsumed(self.group, consumer).await?;
@@ -192,8 +200,8 @@ impl<R: Rebuild> Check<'_, R> {
                     found.insert(RecordId::new(&origin, &received));
                 }
             }
-            if found.len() > 2 * DEAD_LETTERS_PER_PASS {
-                highest = found.iter().nth(DEAD_LETTERS_PER_PASS).map_or(highest, |id| id.offset);
+            if found.len() > 2 * DEAD_LETTERS_PER_ROUND {
+                highest = found.iter().nth(DEAD_LETTERS_PER_ROUND).map_or(highest, |id| id.offset);
                 found.retain(|id| id.offset <= highest);
             }
         }
@@ -220,7 +228,7 @@ impl<R: Rebuild> Check<'_, R> {
                 self.block_aggregate(&tx, record).await?;
             }
         }
-        records.retain(|record| !is_dead(record) && !deferred.has_key_of(record));
+        records.retain(|record| !is_dead(record) && !is_deferred(record, deferred, committed));
 
         if !matches!(self.try_apply(&tx, &records, committed).await?, Replayed::Applied) {
             if self.service.isolates_failures {
@@ -228,7 +236,7 @@ impl<R: Rebuild> Check<'_, R> {
                 tx.execute_unprepared("set local lock_timeout = '10ms'").await?;
             }
             for record in &records {
-                if !deferred.has_key_of(record) {
+                if !is_deferred(record, deferred, committed) {
                     self.replay_alone(&tx, record, committed, deferred).await?;
                 }
             }
@@ -280,8 +288,10 @@ impl<R: Rebuild> Check<'_, R> {
             Err(error) => return Ok(Replayed::Invalid(error.to_string())),
         };
         let blocks = self.service.consumer.dead_letter_aggregates_wait;
-        let arrivals: Vec<_> =
-            deliveries.iter().map(|item| Arrival::new(&item.envelope, &item.first_place, blocks)).collect();
+        let arrivals = Vec::from_iter(deliveries.iter().zip(records).map(|(item, record)| Arrival {
+            partition_count: record.partition_count(),
+            ..Arrival::new(&item.envelope, &item.first_place, blocks)
+        }));
         let savepoint = tx.begin().await?;
         let accepted =
             inbox::accept(&savepoint, self.service.name, inbox::Identity::OutboxRow, &arrivals).await?;
@@ -350,8 +360,17 @@ impl<R: Rebuild> Check<'_, R> {
             && !store::is_decided(tx, &record.place()).await?
         {
             let place = record.first_place();
-            record_dead_letter(tx, self.service.name, Some(aggregate), &place, None, record.outbox_id())
-                .await?;
+            let count = record.partition_count();
+            record_dead_letter(
+                tx,
+                self.service.name,
+                Some(aggregate),
+                &place,
+                None,
+                count,
+                record.outbox_id(),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -378,6 +397,11 @@ impl<R: Rebuild> Check<'_, R> {
 /// The consumer will still read any other record, and decide about it.
 fn is_consumed(record: &Received, committed: &Offsets) -> bool {
     record.offset < committed.get(&record.topic, record.partition)
+}
+
+/// A consumer of version 1.6.0 may have passed a successor in another partition, and would not return to it.
+fn is_deferred(record: &Received, deferred: &Deferred, committed: &Offsets) -> bool {
+    deferred.has_key_of(record) && !is_consumed(record, committed)
 }
 
 /// Replaces each offset that is beyond its partition's end with 0, because that topic was deleted and created again.

@@ -64,6 +64,6 @@ impl Deferred {
     }
 
     fn key_of(&self, record: &Received) -> u64 {
-        self.keys.hasher().hash_one((&record.topic, record.partition, &record.key))
+        self.keys.hasher().hash_one((&record.topic, &record.key))
     }
 }

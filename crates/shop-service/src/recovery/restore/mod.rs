@@ -28,6 +28,7 @@ mod deferred;
 mod delivery;
 mod monitor;
 mod rebuild;
+mod rounds;
 mod store;
 
 pub use delivery::Delivery;
