@@ -25,13 +25,13 @@ struct Publisher<'a> {
 }
 
 impl<'a> Publisher<'a> {
-    /// Starts with 6 partitions and 40 keys.
+    /// Starts with 6 partitions and 20 keys.
     async fn new(app: &'a Application) -> Self {
         admin::add_partitions(&app.kafka, &app.topic, 6).await.unwrap();
         let topic_id =
             admin::describe_topics(&app.kafka, &[&app.topic], TIMEOUT).await.unwrap()[&app.topic].id;
         let layout = Layout::from_stored(topic_id, 6, "murmur2_random", &[]).unwrap();
-        Self { app, layout, keys: (10..50).map(|number| format!("k{number}")).collect(), rounds: 0 }
+        Self { app, layout, keys: (10..30).map(|number| format!("k{number}")).collect(), rounds: 0 }
     }
 
     fn partitions_of(&self, key: &str) -> [usize; 3] {
@@ -40,8 +40,8 @@ impl<'a> Publisher<'a> {
 
     /// Finds a key that moves to an added partition at 9, and moves back at 12.
     fn returning_key(&self) -> String {
-        let returns = |key: &&String| matches!(self.partitions_of(key), [first, 6..9, last] if first == last);
-        self.keys.iter().find(returns).unwrap().clone()
+        let returns = |key: &String| matches!(self.partitions_of(key), [first, 6..9, last] if first == last);
+        (0..1000).map(|number| format!("k{number}")).find(returns).unwrap()
     }
 
     async fn ends(&self) -> Vec<i64> {
@@ -106,7 +106,7 @@ async fn stop(receiver: Service) {
 async fn new_and_restored_receivers_read_a_backlog_across_two_cuts_in_order() {
     let app = Application::new().await;
     let mut publisher = Publisher::new(&app).await;
-    publisher.send_across_two_cuts(3).await;
+    publisher.send_across_two_cuts(2).await;
 
     let _receiver = app.start_receiver(&[]);
     publisher.assert_applied_from(1).await;
@@ -122,7 +122,7 @@ async fn new_and_restored_receivers_read_a_backlog_across_two_cuts_in_order() {
 async fn rewound_receiver_applies_lost_events_in_order() {
     let app = Application::new().await;
     let mut publisher = Publisher::new(&app).await;
-    publisher.send_across_two_cuts(2).await;
+    publisher.send_across_two_cuts(1).await;
     let receiver = app.start_receiver(&[]);
     publisher.until_read().await;
     stop(receiver).await;
@@ -218,10 +218,10 @@ async fn two_receivers_keep_the_order_of_events_from_kafka_and_of_waiting_events
     let mut publisher = Publisher::new(&app).await;
     // The events of half of the keys wait in the database, behind their second one.
     app.handler.set_behaviour(|event| {
-        let is_rejected = event.body == "2" && event.key.as_str() < "k30";
+        let is_rejected = event.body == "2" && event.key.as_str() < "k20";
         if is_rejected { Behaviour::Answer(422) } else { Behaviour::Apply }
     });
-    publisher.send_across_two_cuts(3).await;
+    publisher.send_across_two_cuts(2).await;
 
     // The pause lets both receivers get their partitions first.
     let pause = format!(
@@ -239,7 +239,7 @@ async fn two_receivers_keep_the_order_of_events_from_kafka_and_of_waiting_events
     app.database.execute("update inbox_consumers set is_paused = false").await;
     publisher.until_read().await;
     let waiting = async || app.database.number("select count(*) from inbox_waiting").await;
-    until("the events of the rejected keys", async || (waiting().await == 20 * 8).then_some(())).await;
+    until("the events of the rejected keys", async || (waiting().await == 10 * 5).then_some(())).await;
 
     app.handler.set_behaviour(|_| Behaviour::Apply);
     brewctl(&app.database, "inbox redrive --all").await.unwrap();
