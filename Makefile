@@ -359,7 +359,8 @@ $(KAFKA_JARS)/complete:
 test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
 	@$(BUILD_TESTED)
 	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug KAFKA_JARS=$(KAFKA_JARS) $(BREW) local run --profile roles --fast -- \
-	    $(PYTEST) dev/system-tests/privileges/test_roles.py dev/system-tests/privileges/test_repartition.py --logs=$(TARGET)/roles-logs
+	    $(PYTEST) dev/system-tests/privileges/test_roles.py dev/system-tests/privileges/test_repartition.py \
+	    dev/system-tests/privileges/test_order_across_cuts.py --logs=$(TARGET)/roles-logs
 	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
 
 KAFKAJS := $(TARGET)/kafkajs

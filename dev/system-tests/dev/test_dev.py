@@ -103,6 +103,17 @@ def stored_cluster(app: Application) -> object:
     return app.sql("select kafka_cluster from outbox_control")
 
 
+def count_pending(app: Application) -> object:
+    return app.sql("select count(*) from outbox where published_at is null")
+
+
+def publish_an_event(app: Application, terminal: Terminal, command: str) -> None:
+    dev = terminal.start_dev(command)
+    app.sql(f"select outbox_append('ann', '{app.name}', '1')")
+    until("the outbox to be published", lambda: count_pending(app) == 0)
+    dev.press_ctrl_c()
+
+
 def test_shared_database_behind_a_tunnel_needs_consent(app: Application, terminal: Terminal) -> None:
     terminal.callback(terminal.run, "brewctl dev --reset")
     terminal.environment["DATABASE_URL"] = app.url
@@ -112,27 +123,24 @@ def test_shared_database_behind_a_tunnel_needs_consent(app: Application, termina
     real_cluster = stored_cluster(app)
     app.append(2, 3)
 
-    refusal = terminal.run(f"{dev} -- brewctl outbox wait", status=1)
+    refusal = terminal.run(f"{dev} -- true", status=1)
     own_cluster = terminal.run("cat .brew/dev.cluster")
     assert f"belongs to the Kafka cluster {real_cluster}" in refusal and own_cluster in refusal
 
     # An outbox of version 1.6.0 has no cluster.
     app.sql("update outbox_control set kafka_cluster = null")
-    assert "pass --yes" in terminal.run(f"{dev} -- brewctl outbox wait", status=1)
-    assert (stored_cluster(app), app.sql("select count(*) from outbox where published_at is null")) == (None, 2)
+    assert "pass --yes" in terminal.run(f"{dev} -- true", status=1)
+    assert (stored_cluster(app), count_pending(app)) == (None, 2)
 
-    terminal.run(f"{dev} --yes -- brewctl outbox wait")
-    app.append(4, 4)
-    terminal.run(f"{dev} --reset -- brewctl outbox wait")
+    publish_an_event(app, terminal, f"{dev} --yes")
+    publish_an_event(app, terminal, f"{dev} --reset")
     assert stored_cluster(app) == own_cluster
 
 
 def test_old_folder_and_another_broker_need_no_operator(app: Application, terminal: Terminal) -> None:
-    terminal.callback(terminal.run, "brewctl dev --reset")
     terminal.environment["DATABASE_URL"] = app.url
     dev = f"brewctl dev --topic {app.name}"
-    write = f"""psql "$DATABASE_URL" -c "select outbox_append('ann', '{app.name}', '1')" && brewctl outbox wait"""
-    terminal.run(f"{dev} -- sh -c {shlex.quote(write)}")
+    publish_an_event(app, terminal, dev)
 
     # Version 1.6.0 stored no id in the folder or in the outbox, and its broker had another one.
     folder = Path(terminal.run("pwd").strip(), ".brew")
@@ -142,10 +150,10 @@ def test_old_folder_and_another_broker_need_no_operator(app: Application, termin
     (folder / "application/state.json").write_text(json.dumps(state))
     app.sql("update outbox_control set kafka_cluster = null")
 
-    terminal.run(f"{dev} -- sh -c {shlex.quote(f'{write} && brewctl outbox verify')}")
+    publish_an_event(app, terminal, dev)
     assert stored_cluster(app) == terminal.run("cat .brew/dev.cluster")
 
-    terminal.run(f"KAFKA_BROKERS={app.environment['KAFKA_BROKERS']} {dev} -- sh -c {shlex.quote(write)}")
+    publish_an_event(app, terminal, f"env KAFKA_BROKERS={app.environment['KAFKA_BROKERS']} {dev}")
     assert stored_cluster(app) == app.admin.list_topics(timeout=30).cluster_id
 
 
