@@ -58,12 +58,12 @@ async fn first_binding_wins_until_the_topic_is_recreated() {
     assert_eq!(kafka::bind_cluster(&mut client, "one").await.unwrap(), "one");
     assert_eq!(kafka::bind_cluster(&mut client, "two").await.unwrap(), "one");
     assert_eq!(kafka::bind_topic(&mut client, "cups", other).await.unwrap(), first);
-    assert_eq!(kafka::rebind_topic(&mut client, "cups", 5, other).await.unwrap(), first);
+    assert_eq!(kafka::rebind_topic(&mut client, "cups", Some(5), other).await.unwrap(), first);
     kafka::set_problem(&mut client, "cups", &first, Some(Problem::Restored)).await.unwrap();
     assert_eq!(kafka::topics(&client).await.unwrap()["cups"].problem, Some(Problem::Restored));
     assert_eq!(kafka::stamp(&client).await.unwrap(), stamp);
 
-    let rebound = kafka::rebind_topic(&mut client, "cups", 1, other).await.unwrap();
+    let rebound = kafka::rebind_topic(&mut client, "cups", Some(1), other).await.unwrap();
     assert_eq!((rebound.topic_id, rebound.partitions, rebound.problem), (Some(u128::MAX), 9, None));
     assert_ne!(kafka::stamp(&client).await.unwrap(), stamp);
     kafka::set_problem(&mut client, "cups", &first, Some(Problem::Unchecked)).await.unwrap();
