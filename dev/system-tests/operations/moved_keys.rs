@@ -189,6 +189,52 @@ async fn parked_event_holds_its_key_in_every_partition_until_a_redrive() {
 }
 
 #[tokio::test]
+async fn key_that_moved_up_without_the_header_waits_behind_its_parked_event() {
+    let app = Application::new().await;
+    let mut publisher = Publisher::new(&app).await;
+    publisher.keys = vec![publisher.returning_key()];
+    app.answer("3", 422);
+    let _receiver = app.start_receiver(&[]);
+    publisher.send(3).await;
+    publisher.until_read().await;
+
+    // The fourth event gets a lower offset than the third.
+    publisher.repartition(9).await;
+    publisher.layout.cuts.clear();
+    publisher.send(1).await;
+    publisher.until_read().await;
+
+    app.handler.set_behaviour(|_| Behaviour::Apply);
+    brewctl(&app.database, "dlq redrive --all").await.unwrap();
+    publisher.assert_applied_from(1).await;
+}
+
+#[tokio::test]
+async fn waiting_events_join_a_newer_generation_with_their_partition() {
+    let app = Application::new().await;
+    let mut publisher = Publisher::new(&app).await;
+    publisher.keys.truncate(1);
+    app.answer("2", 422);
+    let receiver = app.start_receiver(&[]);
+    publisher.send(2).await;
+    publisher.until_read().await;
+    stop(receiver).await;
+
+    // Another partition was truncated, and the database has lost the key's first event.
+    let [partition, ..] = publisher.partitions_of(&publisher.keys[0]);
+    let changes = format!(
+        "update inbox_offsets set generation = now() where partition <> {partition};
+         update inbox_offsets set next_offset = 0; truncate processed_outbox_ids, effects"
+    );
+    app.database.execute(&changes).await;
+    let _receiver = app.start_receiver(&[]);
+    publisher.until_read().await;
+
+    assert_eq!(app.applied().await, [format!("{}=1", publisher.keys[0])]);
+    assert_eq!(app.database.number("select count(*) from inbox_waiting").await, 1);
+}
+
+#[tokio::test]
 async fn hold_without_a_waiting_event_applies_in_the_new_partition() {
     let app = Application::new().await;
     let mut publisher = Publisher::new(&app).await;

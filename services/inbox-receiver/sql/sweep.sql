@@ -11,6 +11,6 @@ update inbox_waiting set next_attempt_at = now(), priority = 1
                                      id, aggregate_id, partition, topic, generation, partition_count, record_offset,
                                      next_attempt_at is null and not is_parked as is_idle
                                 from inbox_waiting where consumer = $1 and holds_key
-                               order by aggregate_id, topic, generation, partition_count, record_offset) event
+                               order by aggregate_id, topic, generation, partition_count, partition, record_offset) event
                        where case when is_idle then not (:is_held) end))
               for update skip locked))

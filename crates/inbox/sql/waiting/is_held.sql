@@ -2,8 +2,8 @@
 -- The subqueries have a LIMIT, because the planner could turn EXISTS into a hash of the whole table.
 coalesce(
     -- As a condition, the comparison of two columns would not end the index scan.
-    (select nullif((w.generation, w.partition_count, w.record_offset)
-                   < (event.generation, event.partition_count, event.record_offset)
+    (select nullif((w.generation, w.partition_count, w.partition, w.record_offset)
+                   < (event.generation, event.partition_count, event.partition, event.record_offset)
                    -- A later record of the same partition can lack the header (insert.sql).
                    or (w.generation, w.partition) = (event.generation, event.partition)
                       and w.record_offset < event.record_offset, false)
@@ -12,7 +12,7 @@ coalesce(
         and w.holds_key
         and (select true from processed_outbox_ids p
               where (p.outbox_id, p.source, p.event_id) = (0, '', w.event_id) and (p.consumer = $1) is true) is null
-      order by w.generation, w.partition_count, w.record_offset limit 1),
+      order by w.generation, w.partition_count, w.partition, w.record_offset limit 1),
     -- A dead letter of version 1.2.0 has a hold, but no waiting event. Only its time shows its generation.
     (select true
        from (select d.partition, d.record_offset from dead_letter_waits d

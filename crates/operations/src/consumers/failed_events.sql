@@ -10,7 +10,7 @@ select id, topic, is_parked, failure, attempts, stored_at, dead_letter_partition
        (select count(*) from inbox_waiting w
          where (w.aggregate_id, w.topic, w.consumer) = (e.aggregate_id, e.topic, $1)
            and e.holds_key and w.holds_key
-           and (w.generation, w.partition_count, w.record_offset)
-               > (e.generation, e.partition_count, e.record_offset)) as blocks
+           and (w.generation, w.partition_count, w.partition, w.record_offset)
+               > (e.generation, e.partition_count, e.partition, e.record_offset)) as blocks
   from (select * from inbox_waiting where consumer = $1 and failure is not null order by id limit $2) e
  order by id

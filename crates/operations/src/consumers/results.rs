@@ -45,7 +45,7 @@ const WAITING: &str = "
            dead_letter_offset is not null as has_dead_letter,
            coalesce(last_error, 'queued behind the earlier events of its key') as reason
       from inbox_waiting where event_id = any ($2) and (consumer = $1) is true
-     order by generation, partition_count, record_offset limit 1";
+     order by generation, partition_count, partition, record_offset limit 1";
 
 /// A skip has exactly the time of the inbox row that it stored.
 const SKIPPED: &str = "
