@@ -163,12 +163,7 @@ impl KafkaOptions {
     /// Settings for brokers without authentication, with Brew's default size limit and partition count.
     #[must_use]
     pub fn new(brokers: impl Into<String>) -> Self {
-        Self {
-            brokers: brokers.into(),
-            max_message_bytes: 1_000_000,
-            partitions: 6,
-            client: BTreeMap::new(),
-        }
+        Self { brokers: brokers.into(), max_message_bytes: 1_000_000, partitions: 6, client: BTreeMap::new() }
     }
 
     /// The first entry of `brokers`. Spans report it as the server address.

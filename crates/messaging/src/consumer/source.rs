@@ -45,7 +45,8 @@ pub(super) struct Source<'a> {
     recent_batch_size: Option<f32>,
     /// Whether the latest wait for a record timed out, which shows that no prefetched records are left.
     is_idle: bool,
-    next_marker_check: Instant,
+    /// `None` until the member has polled again, so that slow offset checks cannot follow each other without a break.
+    next_marker_check: Option<Instant>,
 }
 
 impl<'a> Source<'a> {
@@ -57,7 +58,7 @@ impl<'a> Source<'a> {
             buffered: VecDeque::new(),
             recent_batch_size: None,
             is_idle: false,
-            next_marker_check: Instant::now(),
+            next_marker_check: None,
         }
     }
 
@@ -93,6 +94,7 @@ impl<'a> Source<'a> {
             if let Some(record) = self.buffered.pop_front() {
                 break record;
             }
+            self.next_marker_check.get_or_insert_with(|| Instant::now() + MARKER_CHECK_INTERVAL);
             shutdown.run_until_cancelled(self.tracker.poll_gate()).await;
             tokio::select! {
                 biased;
@@ -141,11 +143,8 @@ impl<'a> Source<'a> {
     }
 
     fn request_check_after_markers(&mut self, waiting: &Waiting) {
-        if Instant::now() < self.next_marker_check {
-            return;
-        }
-        self.next_marker_check = Instant::now() + MARKER_CHECK_INTERVAL;
-        if self.checks(waiting).iter().any(|step| step.to > step.from) {
+        let is_due = self.next_marker_check.take_if(|time| *time <= Instant::now()).is_some();
+        if is_due && self.checks(waiting).iter().any(|step| step.to > step.from) {
             self.tracker.request_check();
         }
     }
