@@ -16,7 +16,10 @@ use crate::{
     Error, SessionOptions,
     claim::RowKey,
     connection::{configure_session, connect_as_leader},
-    kafka::{self, Stamp, stamp::with_stamp},
+    kafka::{
+        Stamp,
+        stamp::{stamp_query, with_stamp},
+    },
 };
 
 /// The slot from which a new replication stream reads.
@@ -66,6 +69,7 @@ pub struct Leader {
     options: SessionOptions,
     /// The prepared query `publication_version.sql`, and its result when the stream started.
     publication: Option<(Statement, String)>,
+    stamp_query: Statement,
     /// Empty until the stream has started.
     slot_name: String,
 }
@@ -80,6 +84,7 @@ impl Leader {
         configure_session(&client, "set synchronous_commit = local").await?;
         slot::detect_client_disconnect(&client).await;
         Ok(Self {
+            stamp_query: client.prepare(&stamp_query()).await?,
             client,
             _connection: driver,
             options: options.clone(),
@@ -117,7 +122,7 @@ impl Leader {
 
     /// Queries only the outbox's stamp.
     pub async fn stamp(&self) -> Result<Option<Stamp>, Error> {
-        kafka::stamp(&self.client).await
+        Stamp::from_row(&self.client.query_one(&self.stamp_query, &[]).await?)
     }
 
     /// Takes over the slot, opens the replication stream, and then assigns all shards to CDC. This order ensures that

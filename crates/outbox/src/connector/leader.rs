@@ -25,7 +25,7 @@ use crate::{
         slot,
     },
     connection::{configure_session, connect_as_leader},
-    kafka::{self, Stamp, stamp::with_stamp},
+    kafka::{Stamp, stamp::with_stamp},
     wal::{Encoding, may_be_synchronous},
 };
 
@@ -255,7 +255,7 @@ impl Leader {
 
     /// Queries only the outbox's stamp.
     pub async fn stamp(&self) -> Result<Option<Stamp>, Error> {
-        kafka::stamp(&self.client).await
+        Stamp::from_row(&self.client.query_one(&self.observe, &[]).await?)
     }
 
     /// Leaves out the rows of tables that are not captured.

@@ -19,8 +19,11 @@ impl Stamp {
 
 /// Queries the outbox's stamp.
 pub async fn stamp(client: &Client) -> Result<Option<Stamp>, Error> {
-    let sql = with_stamp("select :stamp as stamp from outbox_control");
-    Stamp::from_row(&client.query_typed_one(&sql, &[]).await?)
+    Stamp::from_row(&client.query_typed_one(&stamp_query(), &[]).await?)
+}
+
+pub(crate) fn stamp_query() -> String {
+    with_stamp("select :stamp as stamp from outbox_control")
 }
 
 /// Replaces `:stamp` in a query on `outbox_control`.
