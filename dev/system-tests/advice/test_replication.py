@@ -20,7 +20,7 @@ from .shell import Shell
 
 TOOLS = {
     "kafka-configs.sh": "kafka.admin.ConfigCommand",
-    "kafka-reassign-partitions.sh": "org.apache.kafka.tools.reassign.ReassignPartitionsCommand",
+    "kafka-reassign-partitions.sh": Path(__file__).resolve().with_name("Reassign.java"),
 }
 
 
