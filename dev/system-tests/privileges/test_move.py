@@ -29,6 +29,7 @@ CREATE_TOPICS, MOVE, DRAIN, SWITCH, RESUME, CHECK = map(dedent, LIST_ITEMS)
 PREVIEW_COPY, MOVE_COPY = steps(PAGE, "A staging copy")
 PUBLISHER, RECEIVER = START.splitlines()
 PARTITIONS = 6
+EXACTLY_ONCE_PUBLISHER = f"BREW__SOURCES__DEFAULT__DELIVERY=exactly-once {PUBLISHER}"
 
 
 class Cluster:
@@ -85,22 +86,24 @@ def count_pending(site: Site, database: str = "app") -> int:
     return int(site.as_provider("select count(*) from brew.outbox where published_at is null", database)[0])
 
 
-def switch_programs(site: Site) -> None:
+def switch_programs(site: Site, publisher: str) -> None:
     """Follows steps 4 and 5. The application keeps running."""
     application, *others = site.programs
     for program in others:
         program.press_ctrl_c()
 
     site.run(SWITCH)
-    site.programs = [application, *(site.terminal.start(f"env {line}") for line in [PUBLISHER, RECEIVER])]
+    site.programs = [application, *(site.terminal.start(f"env {line}") for line in [publisher, RECEIVER])]
     gaps = "select partition from brew.inbox_offsets where gap is not null"
     until("the gap", lambda: len(site.as_provider(gaps)) == PARTITIONS)
 
 
 def test_planned_move_with_exactly_once_delivery(site: Site, old: Cluster, new: Cluster) -> None:
-    site.run("brewctl topics --outbox app; export BREW__SOURCES__DEFAULT__DELIVERY=exactly-once")
+    site.run("brewctl topics --outbox app")
     old.send_unreadable_record()
     site.start()
+    site.programs[1].press_ctrl_c()
+    site.programs[1] = site.terminal.start(f"env {EXACTLY_ONCE_PUBLISHER}")
     old_letter = discard_the_dead_letter(site)
     assert "kept the decisions" in site.run("brewctl dlq forget --of app --why early", status=1)
 
@@ -111,7 +114,7 @@ def test_planned_move_with_exactly_once_delivery(site: Site, old: Cluster, new: 
         assert site.as_provider("select max(progress_offset) from brew.outbox_lane") == [0]
 
         until("no lag", lambda: re.search(r"lag +0 in ratings", site.run(DRAIN)))
-        switch_programs(site)
+        switch_programs(site, EXACTLY_ONCE_PUBLISHER)
         new.send_unreadable_record()
         assert discard_the_dead_letter(site) == old_letter
 
@@ -133,7 +136,7 @@ def test_lost_cluster(site: Site, old: Cluster) -> None:
         old.broker.process.stop(signal.SIGKILL)
 
         site.run(CREATE_TOPICS + MOVE.replace("brewctl outbox verify\n", ""))
-        switch_programs(site)
+        switch_programs(site, PUBLISHER)
         site.run(REPUBLISH.script + RESUME)
         site.follow_one_event()
 
