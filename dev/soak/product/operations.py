@@ -1,11 +1,21 @@
 """Routine work of operators, as the manual describes it."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package lacks __all__.
+    AdminClient,
+    NewPartitions,
+)
 
 from .action import Action
 from .plan import Plan
-from .system import REPLICAS, ROLES
+from .system import REPLICAS, ROLES, TOPICS
+
+PARTITIONS_PER_CHANGE = 3
+# Kafka cannot remove partitions, so a long run must stop adding them.
+MAX_ADDED_PARTITIONS = 12
 
 
 class PauseInbox(Action):
@@ -86,6 +96,63 @@ class RotatePartition(Action):
         self.system.sql(self.target, f"set lock_timeout = '300ms'; {statement}")
 
 
+class AddPartitions(Action):
+    """Adds partitions to a service's topic with Kafka's own API. Publishers must keep their stored count."""
+
+    def claims(self) -> set[str]:
+        return {f"topic {self.target}"}
+
+    def run(self) -> None:
+        supervisor = self.system.supervisor
+        # A publisher of 1.6.0 would use the new partitions at once.
+        supervisor.wait_for("the end of the upgrade", lambda: not self.system.runs_previous())
+
+        limit = self.system.plan.partitions + MAX_ADDED_PARTITIONS
+        count = min(self.present_count() + PARTITIONS_PER_CHANGE, limit)
+        supervisor.wait_for(f"{count} partitions in {TOPICS[self.target]}", lambda: self.try_change(count))
+
+    def try_change(self, count: int) -> bool:
+        admin = self._admin()
+        topic = TOPICS[self.target]
+        # Kafka also refuses a count that the topic already has.
+        with suppress(KafkaException):
+            admin.create_partitions([NewPartitions(topic, count)], request_timeout=10)[topic].result()
+        return self.present_count() >= count
+
+    def present_count(self) -> int:
+        admin = self._admin()
+        topic = TOPICS[self.target]
+        partitions: set[int] = set()
+
+        def query() -> bool:
+            with suppress(KafkaException):
+                partitions.update(admin.list_topics(topic, timeout=10).topics[topic].partitions)
+            return bool(partitions)
+
+        self.system.supervisor.wait_for(f"the partitions of {topic}", query)
+        return len(partitions)
+
+    def _admin(self) -> AdminClient:
+        """Another action may have stopped any one broker."""
+        configs = [broker.superuser_config() for broker in self.system.kafka.brokers]
+        servers = ",".join(config["bootstrap.servers"] for config in configs)
+        return AdminClient(configs[0] | {"bootstrap.servers": servers})
+
+
+class Repartition(AddPartitions):
+    """Moves keys to other partitions. It also adopts those that `add-partitions` has added."""
+
+    def try_change(self, count: int) -> bool:
+        writers = self.system.plan.sources if self.target == "first" else ["first"]
+        options = f"--topic {TOPICS[self.target]} --partitions {max(count, self.present_count())}"
+        line = f"brew outbox repartition {options} --timeout 30s --why soak"
+        return self.system.try_operate_outboxes(writers, line).returncode == 0
+
+    def remedy(self) -> None:
+        """A restore can undo the cut, which stops the topic, or bring the command's pause back."""
+        self.try_change(self.present_count())
+
+
 class Restore(Action):
     """Sets a service's database back by the action's duration. Its receivers and publishers keep running."""
 
@@ -145,3 +212,4 @@ class Upgrade(Action):
 
 
 KINDS: list[type[Action]] = [PauseInbox, PauseOutbox, SwitchMode, Scale, RotatePartition, Restore, Upgrade]
+KINDS += [AddPartitions, Repartition]

@@ -25,6 +25,7 @@ RARE_STATES = {
     "a receiver noticed its freeze": "did not run for a second",
     "a receiver returned to its stored offsets": "retrying from its stored offsets",
     "a restore came between a proof and its offset": "has lost applied events or offsets",
+    "a restore undid a cut": "has published with more partitions",
     "a batch failed": "failed to deliver a batch",
     "an answer had no proof": "the id is not in the inbox",
     "a dead letter could not be written": "failed to write a dead letter",

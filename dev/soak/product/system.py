@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Lock
@@ -97,7 +98,7 @@ class System:
         role = name.partition("-")[0]
         port = free_port()
         if role == "publisher":
-            command = self._command("outbox-publisher", self._publisher_settings())
+            command = self._command("outbox-publisher", self._publisher_settings(self.outboxes))
         elif role == "console":
             urls = {"DATABASE_URL": self._brew_url("first"), "BREW_INBOX_URL": self._brew_url("second")}
             command = self._command(f"brew console --development --listen {HOST}:{port}", urls)
@@ -171,9 +172,15 @@ class System:
     def doctor(self, role: str) -> subprocess.CompletedProcess[str]:
         if role in SERVICES:
             return self.try_operate(role, f"{self.receiver_line(role)} doctor")
-        return self.supervisor.try_run(
-            "operator", self._command("outbox-publisher doctor", self._publisher_settings())
-        )
+        return self.try_operate_outboxes(self.outboxes, "outbox-publisher doctor")
+
+    def try_operate_outboxes(self, names: Iterable[str], line: str) -> subprocess.CompletedProcess[str]:
+        """Selects several outboxes with the publisher's settings, so faults disturb the command too."""
+        return self.supervisor.try_run("operator", self._command(line, self._publisher_settings(names)))
+
+    def runs_previous(self) -> bool:
+        programs = (Path(replica.process.command.arguments[0]) for replica in self.replicas.copy().values())
+        return any(program.parent.name == "previous" for program in programs)
 
     def _command(self, line: str, settings: dict[str, str]) -> Command:
         program, *arguments = line.split()
@@ -186,10 +193,10 @@ class System:
         version = "previous" if self.is_previous else "current"
         return Command([self.folder / version / program, *arguments], environment)
 
-    def _publisher_settings(self) -> dict[str, str]:
+    def _publisher_settings(self, names: Iterable[str]) -> dict[str, str]:
         settings = {"BREW__KAFKA__BROKERS": self.kafka.bootstrap}
-        for name, source in self.outboxes.items():
-            own = source.settings | {"URL": self._brew_url(name)}
+        for name in names:
+            own = self.outboxes[name].settings | {"URL": self._brew_url(name)}
             if name == "connector":
                 own["DEBEZIUM"] = f"{self.folder}/connector.json"
             settings |= {f"BREW__SOURCES__{name.upper()}__{setting}": own[setting] for setting in own}
