@@ -146,7 +146,13 @@ impl Cause {
             SendFailure::UnmappedByBridge => Self::Bridge,
             SendFailure::Record(_) => Self::RefusedByBroker,
             SendFailure::Partition(_) => Self::PartitionUnavailable,
-            SendFailure::UnmappedByConnector | SendFailure::Client(_) => Self::Other,
+            SendFailure::UnmappedByConnector
+            | SendFailure::RestoredLayout
+            | SendFailure::PartitionerConflict
+            | SendFailure::InvalidLayout
+            | SendFailure::PendingCheck
+            | SendFailure::ForeignCluster
+            | SendFailure::Client(_) => Self::Other,
         }
     }
 

@@ -79,7 +79,9 @@ fn page_of(finding: &Finding) -> &'static str {
     match finding.kind {
         Kind::BrokenBridge | Kind::StoppedStream | Kind::SchemaDrift | Kind::MissingFromKafka => "/health",
         Kind::RetainedWal | Kind::FullNotifyQueue => "/health",
-        Kind::ForeignCluster | Kind::StoppedTopic | Kind::UncheckedTopic | Kind::UnusedPartitions => "/health",
+        Kind::ForeignCluster | Kind::StoppedTopic | Kind::UncheckedTopic | Kind::UnusedPartitions => {
+            "/health"
+        }
         Kind::OverdueTimers => "/timers",
         Kind::FailedRows | Kind::DeadLetters | Kind::ConsumerGap | Kind::ConsumerPaused => "/failures",
         Kind::ParkedEvents | Kind::RetryingEvents | Kind::OldWaitingEvents | Kind::UnprunedInbox => {

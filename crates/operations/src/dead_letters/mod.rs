@@ -11,6 +11,7 @@ mod objections;
 mod ownership;
 mod queue;
 mod renewal;
+mod replacement;
 mod subscription;
 mod waiting_rows;
 
@@ -25,4 +26,5 @@ pub use objections::{compaction_objection, order_objection, pruning_objection};
 pub use ownership::{owner, refuse_foreign_inbox};
 pub use queue::Queue;
 pub use renewal::Renewer;
+pub use replacement::forget_decisions;
 pub use subscription::Subscription;

@@ -28,6 +28,18 @@ pub struct Repartition {
     pub partitions: usize,
 }
 
+impl Repartition {
+    /// The arguments of `brewctl` that start this run.
+    #[must_use]
+    pub fn subcommand(&self) -> String {
+        format!(
+            "outbox repartition --topic {} --partitions {}",
+            crate::shell_word(&self.topic),
+            self.partitions
+        )
+    }
+}
+
 /// The pause that one call of [`begin_cut`] holds. A `pause`, a `resume` or a later call ends it.
 #[derive(Debug)]
 pub struct CutPause {
