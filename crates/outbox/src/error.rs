@@ -72,6 +72,9 @@ pub enum Error {
     /// The topic's stored layout is no longer the one that the caller has read.
     #[error("the stored layout of the topic {0} has changed meanwhile; try again")]
     LayoutChanged(String),
+    /// The caller has read progress records from a cluster that is not the outbox's any more.
+    #[error("the outbox has moved to another Kafka cluster meanwhile")]
+    Moved,
     /// The event is too large for the outbox.
     #[error("payload of {bytes} bytes is over the limit of {limit}")]
     TooLarge {

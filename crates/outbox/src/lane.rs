@@ -131,15 +131,20 @@ impl Session {
     }
 
     /// Marks the rows of each progress record in `records` as published. Stores `offset` as the Kafka offset of the
-    /// next progress record to read for the lane.
+    /// next progress record to read for the lane. `cluster` is the id of the cluster that has the records.
     pub async fn mark_progress(
         &mut self,
         lane: i16,
+        cluster: Option<&str>,
         records: &[Progress],
         offset: i64,
     ) -> Result<CaughtUp, Error> {
         self.roll_back_claim().await?;
         let tx = database::session::begin(&mut self.client).await?;
+        // No shard is locked here, so only this lock keeps a move from coming before the commit.
+        let lock = "select from outbox_control where (kafka_cluster <> $1) is not true for share";
+        tx.query_typed_opt(lock, &[(&cluster, Type::TEXT)]).await?.ok_or(Error::Moved)?;
+
         let mut caught_up = CaughtUp::default();
         for record in records {
             let keys = record.matching_rows(tx.client()).await?;

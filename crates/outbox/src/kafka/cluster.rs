@@ -50,7 +50,9 @@ pub async fn move_to(
         return Ok(previous);
     }
 
-    let store = "update outbox_control set kafka_cluster = $1, kafka_revision = kafka_revision + 1";
+    let store = "update outbox_control
+                    set kafka_cluster = $1, kafka_revision = kafka_revision + 1,
+                        kafka_problem = null, kafka_problem_at = null";
     tx.execute_typed(store, &[(&id, Type::TEXT)]).await?;
     tx.batch_execute(
         "update outbox_topics set topic_id = null, partitions = null, cuts = '[]', problem = null;

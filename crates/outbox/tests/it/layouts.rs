@@ -210,3 +210,18 @@ async fn migration_and_repair_let_only_publishers_write_layouts() {
     assert_eq!(privileges().await, expected);
     assert_ne!(kafka::stamp(&client).await.unwrap(), stamp, "publishers must bind their topics again");
 }
+
+#[tokio::test]
+async fn move_leaves_neither_the_progress_nor_the_problem_of_the_old_cluster() {
+    let (database, mut client, _) = bound_outbox().await;
+    let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
+    kafka::bind_cluster(&mut client, "old").await.unwrap();
+    session.mark_progress(0, Some("old"), &[], 7).await.unwrap();
+    admin::store_kafka_problem(&mut client, "another cluster").await.unwrap();
+
+    kafka::move_to(&mut client, "new", PATIENTLY, ADA).await.unwrap();
+
+    assert!(matches!(session.mark_progress(0, Some("old"), &[], 9).await, Err(Error::Moved)));
+    assert_eq!(session.lane(0).await.unwrap().1, 0);
+    assert_eq!(admin::recent_kafka_problem(&client).await.unwrap(), None);
+}

@@ -25,6 +25,6 @@ async fn old_progress_record_marks_rows_as_published_only_on_an_exact_match() {
     ] {
         let record = json!({ "ids": ids, "first_us": at(first), "last_us": at(last) });
         let record = serde_json::from_value(record).unwrap();
-        assert_eq!(session.mark_progress(0, &[record], 1).await.unwrap().marked, marked, "{case}");
+        assert_eq!(session.mark_progress(0, None, &[record], 1).await.unwrap().marked, marked, "{case}");
     }
 }

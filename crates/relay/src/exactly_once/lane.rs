@@ -107,7 +107,8 @@ impl Lane {
             }
             if let Some(last) = records.last() {
                 offset = last.offset + 1;
-                let applied = session.mark_progress(self.number, &sent, offset).await?;
+                let applied =
+                    session.mark_progress(self.number, producer.cluster_id(), &sent, offset).await?;
                 total.marked += applied.marked;
                 total.foreign += applied.foreign;
             }
