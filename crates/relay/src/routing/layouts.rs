@@ -15,6 +15,7 @@ use messaging::{
 use outbox::kafka::{self, Binding, Problem, Stamp, StoredTopic};
 use tokio::{
     sync::{Mutex, watch},
+    task::{JoinError, JoinSet},
     time::{Instant, timeout_at},
 };
 
@@ -31,8 +32,8 @@ pub(super) type Route = Result<Arc<Layout>, LayoutProblem>;
 #[derive(Default)]
 pub(crate) struct Layouts {
     entries: watch::Sender<BTreeMap<String, Entry>>,
-    /// Keeps several workers from reading and checking the same topic.
-    reading: Mutex<()>,
+    /// The running [`RestoreCheck`]s. The lock also keeps several workers from reading and checking the same topic.
+    checks: Mutex<JoinSet<()>>,
 }
 
 #[derive(Clone)]
@@ -88,6 +89,16 @@ impl Layouts {
         self.entries.send_modify(|entries| drop(entries.remove(topic)));
     }
 
+    /// A check that has panicked would leave its topic waiting for ever, so the panic must end the worker.
+    fn reap_checks(&self) {
+        let Ok(mut checks) = self.checks.try_lock() else { return };
+        while let Some(ended) = checks.try_join_next() {
+            if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+                std::panic::resume_unwind(panic);
+            }
+        }
+    }
+
     fn get(&self, stamp: &Stamp, topic: &str) -> Option<Entry> {
         self.entries.borrow().get(topic).filter(|entry| entry.stamp == *stamp).cloned()
     }
@@ -116,11 +127,12 @@ pub(super) async fn routes(
     topics: &BTreeSet<&str>,
 ) -> Result<BTreeMap<String, Route>, TurnError> {
     let layouts = &setup.layouts;
+    layouts.reap_checks();
     if !layouts.to_read(stamp, producer, topics).is_empty() {
-        let _reading = layouts.reading.lock().await;
+        let mut checks = layouts.checks.lock().await;
         let due = layouts.to_read(stamp, producer, topics);
         if !due.is_empty() {
-            Box::pin(read(setup, stamp, producer, &due)).await?;
+            Box::pin(read(setup, stamp, producer, &due, &mut checks)).await?;
         }
     }
 
@@ -140,6 +152,7 @@ async fn read(
     stamp: &Stamp,
     producer: &mut Producer,
     topics: &[&str],
+    checks: &mut JoinSet<()>,
 ) -> Result<(), TurnError> {
     // Kafka is queried last, so that its answer is at least as new as the stored layouts.
     let rows = with_client(setup, async |client| {
@@ -153,7 +166,7 @@ async fn read(
     for (topic, row) in topics.iter().zip(rows) {
         let Some(found) = producer.description(topic) else { continue };
         match bind(setup, topic, row, found).await? {
-            Some(stored) => verify(setup, stamp, topic, stored, found).await?,
+            Some(stored) => verify(setup, stamp, topic, stored, found, checks).await?,
             None => setup.layouts.forget(topic),
         }
     }
@@ -201,6 +214,7 @@ async fn verify(
     topic: &str,
     stored: StoredTopic,
     found: TopicDescription,
+    checks: &mut JoinSet<()>,
 ) -> Result<(), outbox::Error> {
     let layout = match usable_layout(setup, &stored, found) {
         Ok(layout) => Arc::new(layout),
@@ -231,7 +245,7 @@ async fn verify(
     setup.layouts.insert(topic, entry.clone());
 
     let check = RestoreCheck { setup: setup.clone(), topic: topic.to_owned(), stored, layout };
-    tokio::spawn(complete(check, entry, found.partitions));
+    checks.spawn(complete(check, entry, found.partitions));
     Ok(())
 }
 
