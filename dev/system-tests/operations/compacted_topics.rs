@@ -58,17 +58,18 @@ impl Outbox {
         Service::start(&program(PUBLISHER), arguments, &[&settings[..], more].concat())
     }
 
-    /// Freezes a publisher after it has fetched version 1, and before it sends it. Then ends its claim, and appends
+    /// Freezes a publisher after it has routed version 1, and before it sends it. Then ends its claim, and appends
     /// version 2.
     async fn publisher_with_lost_claim(&self, arguments: &[&str], more: &[(&str, &str)]) -> Service {
         self.append(1).await;
-        let delay = [("FAILPOINTS", "relay-claimed=1*delay(4000)->off")];
+        let delay = [("FAILPOINTS", "relay-routed=1*delay(4000)->off")];
         let frozen = self.publisher(arguments, &[&delay[..], more].concat());
         let sessions =
             "from pg_stat_activity where datname = current_database() and application_name ~ '^brew'";
         let claims = format!(
             "select count(*) {sessions} and state = 'idle in transaction' and query like '%oldest pending rows%'
-                and clock_timestamp() - state_change > interval '600 milliseconds'"
+                and clock_timestamp() - state_change > interval '600 milliseconds'
+                and exists (select from outbox_topics)"
         );
         until("the claim", async || (self.database.number(&claims).await > 0).then_some(())).await;
         frozen.signal(Signal::SIGSTOP);
