@@ -378,7 +378,6 @@ impl Stream<'_> {
         let routes = Routes::find(self.setup, stamp, &mut state.producer, topics).await?;
         let decoded = Decoded::new(&rows);
         state.last_batch = Unconfirmed::new(self.setup, &rows);
-        fail::fail_point!("relay-streamed");
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let started = SystemTime::now();
         let StreamState { producer, changes: stream, .. } = state;
