@@ -37,7 +37,31 @@ type Stored = Vec<(Database, StoredKafka)>;
 pub(super) struct Reader {
     compared: Vec<(String, StoredKafka)>,
     compared_at: Option<Instant>,
+    found: InKafka,
     findings: Vec<Finding>,
+}
+
+/// What Kafka has reported about itself, and about the outboxes' topics.
+#[derive(Default, PartialEq, Eq)]
+struct InKafka {
+    cluster: Option<String>,
+    topics: BTreeMap<String, TopicDescription>,
+}
+
+impl InKafka {
+    async fn query(stored: &Stored, kafka: &KafkaOptions) -> Result<Self> {
+        if stored.is_empty() {
+            return Ok(Self::default());
+        }
+        let names =
+            BTreeSet::from_iter(stored.iter().flat_map(|(_, one)| one.topics.keys().map(String::as_str)));
+        let names = Vec::from_iter(names);
+        let (cluster, topics) = tokio::try_join!(
+            admin::cluster_id(kafka, TIMEOUT),
+            admin::describe_topics(kafka, &names, TIMEOUT)
+        )?;
+        Ok(Self { cluster, topics })
+    }
 }
 
 impl Reader {
@@ -58,36 +82,33 @@ impl Reader {
             Vec::from_iter(stored.iter().map(|(database, stored)| (database.name.clone(), stored.clone())));
 
         if self.compared != named || self.compared_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
-            let findings = compare(&stored, kafka, advisor).await;
-            self.findings =
-                findings.map_err(|error| ReadError::of("the outboxes' topics in Kafka", &error))?;
+            let found = InKafka::query(&stored, kafka).await;
+            let found = found.map_err(|error| ReadError::of("the outboxes' topics in Kafka", &error))?;
+            // A sample opens four clients, and a topic can keep its unused partitions for months.
+            let is_conclusive = self.findings.iter().all(|finding| finding.kind != Kind::UncheckedTopic);
+            if self.compared != named || self.found != found || !is_conclusive {
+                self.findings = compare(&stored, &found, kafka, advisor).await;
+            }
             self.compared = named;
+            self.found = found;
             self.compared_at = Some(Instant::now());
         }
         Ok(self.findings.clone())
     }
 }
 
-async fn compare(stored: &Stored, kafka: &KafkaOptions, advisor: &Advisor) -> Result<Vec<Finding>> {
-    if stored.is_empty() {
-        return Ok(Vec::new());
-    }
-    let names = BTreeSet::from_iter(stored.iter().flat_map(|(_, one)| one.topics.keys().map(String::as_str)));
-    let names = Vec::from_iter(names);
-    let (cluster, present) =
-        tokio::try_join!(admin::cluster_id(kafka, TIMEOUT), admin::describe_topics(kafka, &names, TIMEOUT))?;
-
+async fn compare(stored: &Stored, found: &InKafka, kafka: &KafkaOptions, advisor: &Advisor) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut topics = Vec::new();
     for (database, stored) in stored {
         if let Some(own) = &stored.cluster
-            && let Err(detail) = admin::compare_clusters(kafka, own, cluster.as_deref())
+            && let Err(detail) = admin::compare_clusters(kafka, own, found.cluster.as_deref())
         {
             let command = format!("brewctl doctor{}", advisor.for_outbox(database));
             let summary = format!("{}: another cluster", database.name);
             findings.push(Finding::new(Kind::ForeignCluster, summary, command).because(detail));
         } else {
-            topics.extend(GrownTopic::find(database, stored, &present));
+            topics.extend(GrownTopic::find(database, stored, &found.topics));
         }
     }
 
@@ -95,7 +116,7 @@ async fn compare(stored: &Stored, kafka: &KafkaOptions, advisor: &Advisor) -> Re
     let unsampled = topics.split_off(topics.len().min(MAX_SAMPLES));
     let sampled = join_all(topics.into_iter().map(|topic| topic.check(kafka))).await;
     findings.extend(sampled.into_iter().flatten().chain(unsampled).map(|topic| topic.finding(advisor)));
-    Ok(merged(findings))
+    merged(findings)
 }
 
 /// Hundreds of tenants can share a topic, so this keeps the first finding of each kind, and counts the others.
