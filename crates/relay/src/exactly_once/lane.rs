@@ -6,7 +6,6 @@ use std::time::Duration;
 use events::topic::{self, PROGRESS_PARTITIONS};
 use messaging::{
     Error as KafkaError, Headers, KafkaOptions, Partitioner, Record,
-    admin::cluster_id,
     producer::{Producer, ProducerFailure, RefusedReason, SendOutcome},
     reader::{PartitionChunk, read_from},
 };
@@ -43,7 +42,7 @@ impl Lane {
         let Setup { kafka, options, .. } = setup;
         let timeout = options.connect_timeout();
         // Another cluster has no progress records of this outbox, and its producers must not be fenced.
-        cluster::bind(setup, cluster_id(kafka, timeout).await?.as_deref()).await?;
+        cluster::check_before_connecting(setup).await?;
 
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);

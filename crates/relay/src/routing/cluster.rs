@@ -59,6 +59,16 @@ pub(super) async fn check_for_batch(
     Ok(())
 }
 
+/// Like [`bind`], without a producer. It skips its extra client if the latest batch went to the outbox's cluster,
+/// because lanes reconnect most often when the brokers are overloaded. The caller must still check its new producer.
+pub(crate) async fn check_before_connecting(setup: &Setup) -> Result<(), TurnError> {
+    if matches!(*setup.cluster.borrow(), Verdict::Own { .. }) {
+        return Ok(());
+    }
+    let found = cluster_id(&setup.kafka, setup.options.connect_timeout()).await?;
+    bind(setup, found.as_deref()).await
+}
+
 /// Stores the cluster `found` unless the outbox has one. Fails if the outbox has another.
 pub(crate) async fn bind(setup: &Setup, found: Option<&str>) -> Result<(), TurnError> {
     let Some(id) = found else { return Ok(()) };
