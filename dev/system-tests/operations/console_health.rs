@@ -82,13 +82,13 @@ async fn console_records_a_backlog_while_no_page_is_open() {
     let topic = testkit::topic(&kafka, None).await;
     let console = Console::start(&database.url, &kafka.brokers, &[]).await;
     append(&database, &topic, 5000).await;
-    // Each sample ends with a query for overdue partitions. The second such query comes from a sample of the whole
+    // Each sample ends with a query for the publishers' Kafka problem. The second one comes from a sample of the whole
     // backlog.
     for _ in 0..2 {
         let now = database.number("select (extract(epoch from now()) * 1000)::bigint").await;
         let sampled = format!(
             "select count(*) from pg_stat_activity
-              where datname = current_database() and query like '%overdue_at%' and pid <> pg_backend_pid()
+              where datname = current_database() and query like '%kafka_problem%' and pid <> pg_backend_pid()
                 and query_start > to_timestamp({now} / 1000.0 + 0.001)"
         );
         until("a sample", async || (database.number(&sampled).await > 0).then_some(())).await;
