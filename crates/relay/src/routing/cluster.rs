@@ -119,7 +119,7 @@ async fn compare(setup: &Setup) -> Result<(), TurnError> {
     let is_expected = !was_foreign && brokers.id.as_ref() == Some(&stored);
     let max_age = if is_expected { BROKERS_FRESH_FOR } else { WATCH_INTERVAL };
     if brokers.queried_at.is_none_or(|time| time.elapsed() >= max_age) {
-        // An outage is no reason to be unready here. A failed send reports it.
+        // A failed query keeps the last known id, because the publish loop already reports unreachable brokers.
         if let Ok(id) = cluster_id(&setup.kafka, setup.options.connect_timeout()).await {
             brokers.id = id;
         }
