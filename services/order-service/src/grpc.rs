@@ -94,7 +94,7 @@ impl OrderService for Orders {
         request: Request<PlaceOrderRequest>,
     ) -> Result<Response<PlaceOrderResponse>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        self.admission.check()?;
+        let ticket = self.admission.check()?;
         let _admitted = self.admit(&caller)?;
         let mut body = request.into_inner();
         body.customer = caller.customer(body.customer)?;
@@ -102,7 +102,7 @@ impl OrderService for Orders {
 
         let placed = self.place(new).await?;
         if !placed.replayed {
-            self.admission.count_placed();
+            ticket.count_placed();
         }
         self.wake.wake();
         tracing::Span::current().record("brew.order.id", placed.order.saga.order_id.to_string());

@@ -10,7 +10,7 @@ use std::{
     convert::Infallible,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering::Relaxed},
+        atomic::{AtomicI64, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -42,34 +42,47 @@ pub(crate) struct Admission {
     limits: Limits,
     /// The number of orders that this replica has placed.
     placed: Arc<AtomicI64>,
+    /// The number of admitted calls that have not ended. Their orders may be committed, but not yet in `placed`.
+    running: Arc<AtomicI64>,
     /// Orders are refused once `placed` reaches this number.
     allowed: Arc<AtomicI64>,
+}
+
+/// An admitted call, which counts as running until it is dropped.
+pub(crate) struct Ticket<'a>(&'a Admission);
+
+impl Ticket<'_> {
+    pub(crate) fn count_placed(self) {
+        self.0.placed.fetch_add(1, SeqCst);
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.0.running.fetch_sub(1, SeqCst);
+    }
 }
 
 impl Admission {
     pub(crate) fn new(limits: Limits) -> Self {
         let allowed = AtomicI64::new(limits.max_open.min(MIN_BACKLOG));
-        Self { limits, placed: Arc::default(), allowed: Arc::new(allowed) }
+        Self { limits, placed: Arc::default(), running: Arc::default(), allowed: Arc::new(allowed) }
     }
 
-    pub(crate) fn check(&self) -> Result<(), Status> {
+    pub(crate) fn check(&self) -> Result<Ticket<'_>, Status> {
         if self.has_quota() {
-            return Ok(());
+            self.running.fetch_add(1, SeqCst);
+            return Ok(Ticket(self));
         }
         // Randomize the retry delay, because gRPC clients add no jitter to a delay that the server specifies.
         Err(overloaded("too many orders are open", Duration::from_millis(fastrand::u64(500..1500))))
-    }
-
-    pub(crate) fn count_placed(&self) {
-        self.placed.fetch_add(1, Relaxed);
     }
 
     /// Keeps renewing the quota.
     pub(crate) async fn run(self, db: DatabaseConnection, mut outages: Outages) -> Result<(), Infallible> {
         let mut history = History::new(self.limits, Instant::now());
         loop {
-            let is_due =
-                !self.has_quota() || history.is_census_due(self.placed.load(Relaxed), Instant::now());
+            let is_due = !self.has_quota() || history.is_census_due(self.placed.load(SeqCst), Instant::now());
             if is_due && let Err(error) = self.renew_quota(&db, &mut history, &mut outages).await {
                 tracing::debug!(%error, "failed to count the open orders");
             }
@@ -84,17 +97,23 @@ impl Admission {
         outages: &mut Outages,
     ) -> Result<(), DbErr> {
         // Read before the census, so that the orders that it misses use up the new quota.
-        let placed = self.placed.load(Relaxed);
+        let placed = self.placed.load(SeqCst);
         let census = database::with_timeout(open_orders::census(db, history.newest_id())).await?;
+        let placed_at_most = self.running.load(SeqCst) + self.placed.load(SeqCst);
         let now = Instant::now();
         history.record(census, placed, now);
 
         let has_outage = history.may_have_outage(now) && outages.is_reported(db).await;
-        self.allowed.store(placed.saturating_add(history.quota(has_outage, now)), Relaxed);
+        let quota = history.quota(has_outage, now);
+
+        // The census may include the orders that were placed while it ran. Counting those twice would refuse an order
+        // below the limit, so the old allowance stays if the census does not contradict it.
+        let allowed = self.allowed.load(SeqCst).min(placed_at_most.saturating_add(quota));
+        self.allowed.store(allowed.max(placed.saturating_add(quota)), SeqCst);
         Ok(())
     }
 
     fn has_quota(&self) -> bool {
-        self.placed.load(Relaxed) < self.allowed.load(Relaxed)
+        self.placed.load(SeqCst) < self.allowed.load(SeqCst)
     }
 }

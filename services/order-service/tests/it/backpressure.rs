@@ -29,6 +29,27 @@ async fn new_orders_are_rejected_while_too_many_orders_are_open() {
 }
 
 #[tokio::test]
+async fn orders_that_are_placed_during_a_census_count_once() {
+    const RUNNING: &str = "
+        select count(*) from pg_stat_activity
+         where datname = current_database() and pid <> pg_backend_pid()
+           and state = 'active' and query like '%still_open%'";
+    let shop = Shop::open_with(|settings| settings.orders.max_open = 3).await;
+    let place = async || shop.place(order(&[("latte", 1)])).await;
+    let client = shop.database.client().await;
+
+    client.batch_execute("begin; lock pipeline_probe").await.unwrap();
+    until("a census to wait", async || (shop.database.number(RUNNING).await == 1).then_some(())).await;
+    place().await.unwrap();
+    place().await.unwrap();
+
+    client.batch_execute("commit").await.unwrap();
+    until("the census to end", async || (shop.database.number(RUNNING).await == 0).then_some(())).await;
+    place().await.unwrap();
+    assert_eq!(place().await.unwrap_err().code(), Code::ResourceExhausted);
+}
+
+#[tokio::test]
 async fn backlog_limit_ignores_old_orders_and_ends_with_an_outage() {
     let shop = Shop::open().await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
