@@ -14,11 +14,12 @@ use rdkafka::{
 };
 
 use crate::{
-    Error, KafkaOptions, Offsets, native,
+    Error, KafkaOptions, Offsets, TopicPartition, native,
     offsets::METADATA,
     plain_client::{LongLived, Plain, discard_events},
 };
 pub use crate::{
+    expired::Expired,
     native::{GroupDescription, GroupListing},
     survey::{GroupOffset, PartitionLog},
 };
@@ -183,6 +184,26 @@ impl Group {
             client.commit(&partitions, CommitMode::Sync)
         })
         .await
+    }
+
+    /// Commits only the given partitions, each as tracked or not. The group must have no members.
+    pub async fn commit_each(&self, offsets: BTreeMap<TopicPartition, GroupOffset>) -> Result<(), Error> {
+        let commit = move |client: &Plain| {
+            discard_events(client);
+            let mut list = TopicPartitionList::new();
+            for (name, offset) in &offsets {
+                let (offset, metadata) = match *offset {
+                    GroupOffset::Missing => continue,
+                    GroupOffset::Tracked(offset) => (offset, METADATA),
+                    GroupOffset::Reset(offset) => (offset, ""),
+                };
+                let mut element = list.add_partition(&name.topic, name.partition);
+                element.set_metadata(metadata);
+                element.set_offset(Offset::Offset(offset))?;
+            }
+            if list.count() == 0 { Ok(()) } else { client.commit(&list, CommitMode::Sync) }
+        };
+        self.client.run(move |client: &Plain| commit(client).map_err(Error::kafka("commit offsets"))).await
     }
 
     async fn list_offsets(&self, topics: &[String], position: Offset) -> Result<Offsets, Error> {

@@ -17,6 +17,7 @@ pub mod dead_letter;
 mod embedded;
 mod end_offsets;
 mod error;
+mod expired;
 pub mod group;
 mod internal_topics;
 pub mod layout;

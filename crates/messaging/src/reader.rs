@@ -10,6 +10,7 @@ use rdkafka::{
     Message as _, Offset, TopicPartitionList,
     consumer::Consumer as _,
     error::{KafkaError, RDKafkaErrorCode},
+    message::BorrowedMessage,
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +20,7 @@ use crate::{
     login::Login,
     plain_client::{self, Plain},
 };
-pub use crate::{end_offsets::Ends, record_ends::record_ends};
+pub use crate::{end_offsets::Ends, expired::first_timestamps, record_ends::record_ends};
 
 /// The longest wait for a record in one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -291,6 +292,20 @@ pub(crate) fn read_ranges(
     timeout: Duration,
     mut visit: impl FnMut(Received) -> ControlFlow<()>,
 ) -> Result<(), Error> {
+    read_messages(options, topic, ranges, isolation, timeout, |message| {
+        visit(Received::from_message(message))
+    })
+}
+
+/// Like [`read_ranges`], with librdkafka's own records, which have timestamps.
+pub(crate) fn read_messages(
+    options: &KafkaOptions,
+    topic: &str,
+    ranges: &[Range<i64>],
+    isolation: Isolation,
+    timeout: Duration,
+    mut visit: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
+) -> Result<(), Error> {
     if ranges.iter().all(Range::is_empty) {
         return Ok(());
     }
@@ -314,7 +329,7 @@ pub(crate) fn read_ranges(
                     unfinished.remove(&partition);
                 }
                 if offset < end(partition) {
-                    if visit(Received::from_message(&message)).is_break() {
+                    if visit(&message).is_break() {
                         return Ok(());
                     }
                     deadline = Instant::now() + timeout;
