@@ -27,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, KafkaOptions, Offsets, Received, dead_letter::DeadLetters};
 
-pub use apply::Consumption;
 use apply::{Applied, Batch};
+pub use apply::{Consumption, IsDiscarded};
 use client::Client;
 pub use client_id::{client_id, keeps_order};
 pub use error::{ApplyError, Culprit, ErrorKind};
@@ -47,6 +47,8 @@ pub struct Consumer {
     /// A moved key's record waits until its predecessors are behind these offsets as well as Kafka's. With `None`,
     /// Kafka's offsets suffice.
     pub stored_offsets: Option<StoredOffsets>,
+    /// A record that cannot be decoded gets no dead letter if this returns true.
+    pub is_discarded: Option<IsDiscarded>,
     members: Vec<Member>,
     aggregates_wait: bool,
     batch_max_records: usize,
@@ -82,6 +84,7 @@ impl Consumer {
         Ok(Self {
             evidence: Arc::default(),
             stored_offsets: None,
+            is_discarded: None,
             members,
             aggregates_wait: options.dead_letter_aggregates_wait,
             batch_max_records: options.batch_max_records,
@@ -130,7 +133,15 @@ impl Consumer {
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
-        let Self { evidence, stored_offsets, members, aggregates_wait, batch_max_records, mode } = self;
+        let Self {
+            evidence,
+            stored_offsets,
+            is_discarded,
+            members,
+            aggregates_wait,
+            batch_max_records,
+            mode,
+        } = self;
         let on_dead_letter = aggregates_wait.then_some(&on_dead_letter);
         let shutdown = shutdown.child_token();
 
@@ -160,6 +171,7 @@ impl Consumer {
                     writer,
                     waiting: &mut waiting,
                     on_dead_letter,
+                    is_discarded: is_discarded.as_ref(),
                     shutdown: stop,
                     settled: Consumption::default(),
                 };

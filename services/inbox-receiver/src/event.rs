@@ -58,6 +58,13 @@ impl Event {
             record,
         }
     }
+
+    /// The id whose presence in the inbox settles the event. A replay stores one for a discarded record that has none.
+    pub(crate) fn id_to_check(&self) -> Option<Uuid> {
+        let record = &self.record;
+        let record_id = || inbox::discarded::record_id(&record.first_place(), &record.key, &record.payload);
+        self.id.or_else(|| self.row.is_none().then(record_id))
+    }
 }
 
 pub(crate) fn envelope(record: &Received, id_header: &'static str) -> Result<Envelope, DecodeError> {

@@ -9,7 +9,9 @@ use events::Envelope;
 use inbox::Accepted;
 use messaging::{
     Received,
-    consumer::{ApplyError, ConsumeMode, Consumption, Culprit, ErrorKind, HeldBack, Progress, Step},
+    consumer::{
+        ApplyError, ConsumeMode, Consumption, Culprit, ErrorKind, HeldBack, IsDiscarded, Progress, Step,
+    },
     processing::Processing,
 };
 
@@ -21,17 +23,39 @@ use super::{
     isolation::{Isolation, LockTimeout},
     transaction::{Attempt, Transacted},
 };
-use crate::CancellationToken;
+use crate::{CancellationToken, Error};
 
 /// The delays between the attempts of an event in a draining consumer. Its other records wait meanwhile.
 const QUICK_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(200)];
 
 impl Consumer {
+    /// A process that was cut off from its group can return during a replay, or after a rename. It then leaves the
+    /// group, which the command needs empty, and waits as it does at start-up.
     pub(super) async fn run_loop<H: BatchHandler>(
         &self,
         handler: &H,
         mode: ConsumeMode,
         shutdown: CancellationToken,
+    ) -> Result<Consumption, Error> {
+        let mut total = Consumption::default();
+        loop {
+            let consumer = Self { leave: shutdown.child_token(), ..self.clone() };
+            total = total + consumer.run_members(handler, mode).await?;
+            if !consumer.leave.is_cancelled() {
+                return Ok(total);
+            }
+
+            match shutdown.run_until_cancelled(self.await_inbox(mode)).await {
+                Some(prepared) => prepared?,
+                None => return Ok(total),
+            }
+        }
+    }
+
+    async fn run_members<H: BatchHandler>(
+        &self,
+        handler: &H,
+        mode: ConsumeMode,
     ) -> Result<Consumption, messaging::Error> {
         let mut consumer = messaging::consumer::Consumer::new(&self.kafka, &self.options, self.name, mode)?;
         if let Some(isolation) = &self.isolation {
@@ -39,11 +63,12 @@ impl Consumer {
         }
         // A caller that recovers in its own way brings a restored database up to Kafka's offsets.
         consumer.stored_offsets = self.rewinds.then(|| self.stored_offsets());
+        consumer.is_discarded = self.rewinds.then(|| self.discard_check());
 
         let decode = |record: &Received| self.decode(handler, record);
         let process = |records, steps| self.process(handler, records, steps, mode);
         let block_aggregate = |record| self.block_aggregate(record);
-        let consume = consumer.run(decode, process, block_aggregate, shutdown);
+        let consume = consumer.run(decode, process, block_aggregate, self.leave.clone());
 
         let Some(isolation) = &self.isolation else { return consume.await };
         tokio::select! {
@@ -209,6 +234,18 @@ impl Consumer {
                 .iter()
                 .map(|record| Option::as_ref(record).and_then(|_| accepted.next()?.blocked_reason())),
         )))
+    }
+
+    fn discard_check(&self) -> IsDiscarded {
+        let (db, name) = (self.db.clone(), self.name);
+        Arc::new(move |record: &Received| {
+            let db = db.clone();
+            let id = inbox::discarded::record_id(&record.first_place(), &record.key, &record.payload);
+            Box::pin(async move {
+                let check = database::with_timeout(inbox::discarded::is_discarded(&db, name, id));
+                check.await.map_err(|error| Failure::from(error).error)
+            })
+        })
     }
 
     /// Records a dead letter in the inbox, so that it blocks the later events of its aggregate.

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::future::BoxFuture;
 use telemetry::Reason;
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,9 @@ use crate::{
 
 /// Records that have failed this often in a row are split, because one of them may be the cause.
 const SPLIT_AFTER_FAILURES: u32 = 3;
+
+/// Checks whether an operator has discarded a record.
+pub type IsDiscarded = Arc<dyn Fn(&Received) -> BoxFuture<'static, Result<bool, ApplyError>> + Send + Sync>;
 
 /// The totals of one run of a consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +71,7 @@ pub(super) struct Batch<'a, 'c, G> {
     pub(super) writer: &'a mut DeadLetters,
     pub(super) waiting: &'a mut Waiting,
     pub(super) on_dead_letter: Option<&'a G>,
+    pub(super) is_discarded: Option<&'a IsDiscarded>,
     pub(super) shutdown: &'a CancellationToken,
     /// The records that are settled so far.
     pub(super) settled: Consumption,
@@ -101,7 +106,7 @@ where
             match decode(record).map_err(|error| Reason::quoting("the record cannot be decoded", error)) {
                 Ok(event) => items.push(Item { event: Arc::new(event), record }),
                 Err(reason) => {
-                    if self.dead_letter(record, reason).await? {
+                    if self.settle_undecodable(record, reason).await? {
                         return Ok(Applied::Stopped);
                     }
                 }
@@ -265,6 +270,22 @@ where
         self.waiting.record_commit(records.iter().copied());
         self.settled = self.settled + Consumption { records: records.len() as u64, dead_letters };
         Ok(())
+    }
+
+    /// Dead-letters `record`, unless it was discarded. Returns true if shutdown interrupted the retries.
+    async fn settle_undecodable(&mut self, record: &Received, reason: Reason) -> Result<bool, Error> {
+        let Some(is_discarded) = self.is_discarded else { return self.dead_letter(record, reason).await };
+        for delay in backoff() {
+            match is_discarded(record).await {
+                Ok(true) => return self.settle(&[record], Vec::new()).await.map(|()| false),
+                Ok(false) => return self.dead_letter(record, reason).await,
+                Err(error) => tracing::warn!(%error, ?delay, "failed to check for a discard; retrying"),
+            }
+            if self.source.wait(delay, self.shutdown).await? {
+                break;
+            }
+        }
+        Ok(true)
     }
 
     /// Dead-letters `record`, then calls the `on_dead_letter` callback to block the record's aggregate. The callback is
