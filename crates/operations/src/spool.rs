@@ -64,6 +64,12 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
         Ok(())
     }
 
+    /// Loads one hash bucket at a time into memory.
+    pub(crate) fn into_buckets(self) -> impl Iterator<Item = Result<Vec<F>>> {
+        let Self { mut file, buckets, .. } = self;
+        buckets.into_iter().map(move |newest_chunk| load::<F, _>(&mut file, newest_chunk))
+    }
+
     /// Loads one hash bucket at a time into memory and passes it to `visit`, while showing a progress bar. Within a
     /// bucket, the rows and records keep the order in which they were added.
     pub(crate) fn for_each_bucket<B: Default + Extend<F>>(

@@ -2,6 +2,8 @@
 
 mod advice;
 mod change;
+mod rename;
+mod replay;
 mod selector;
 mod status;
 mod verify;
@@ -35,6 +37,12 @@ pub(crate) enum Command {
     Pause(change::Change),
     /// Continue a paused receiver's deliveries.
     Resume(change::Change),
+    /// Make one consumer apply old events again, in order, from a given time to the present.
+    ///
+    /// Stop the consumer first, or pause a receiver. Afterwards, undo the old effects, and start or resume it. No other
+    /// consumer sees the replay. If the command is interrupted, run it again.
+    #[command(after_help = "Example: brewctl inbox replay --of loyalty --since 2026-03-01T00:00:00Z --dry-run")]
+    Replay(replay::Args),
     /// Accept that records were lost unread, or could not be checked, so that the gap is no longer reported.
     AcceptGap(change::Change),
     /// Remove a consumer's registration and stored offsets, and keep its ids.
@@ -47,6 +55,12 @@ pub(crate) enum Command {
         #[command(flatten)]
         change: change::Change,
     },
+    /// Give a stopped consumer another name, with its ids, its offsets and its watch.
+    ///
+    /// A group with the consumer's name gets the new name too. Refuses while the group has members, unless it is a paused
+    /// receiver, or while an event is waiting or dead-lettered. The same command finishes a killed run. Take a new backup
+    /// afterwards.
+    Rename(rename::Args),
     /// Test that a consumer, in any language, applies each event exactly once.
     ///
     /// Starts the command, and sends it duplicates, equal outbox ids from two outboxes and an unreadable record. Then
@@ -76,9 +90,11 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Discard(decision) => change::decide(decision, Action::Discard).await,
         Command::Pause(args) => change::control(args, Control::Pause).await,
         Command::Resume(args) => change::control(args, Control::Resume).await,
+        Command::Replay(args) => replay::run(args).await,
         Command::AcceptGap(args) => change::control(args, Control::AcceptGap).await,
         Command::Retire { topic: None, change } => change::control(change, Control::Retire).await,
         Command::Retire { topic: Some(topic), change } => change::retire_one_topic(change, &topic).await,
+        Command::Rename(args) => rename::run(args).await,
         Command::Selftest { target, args } => consumer::run(&args, &target).await,
         Command::Verify(args) => verify::run(args).await,
     }
