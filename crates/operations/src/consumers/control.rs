@@ -5,7 +5,7 @@ use inbox::{Parameters, Session, gaps::merge_gaps, status::consumer_status, watc
 use messaging::{KafkaOptions, group::Group};
 use tokio_postgres::types::Type;
 
-use super::{access::can_read, names::consumer_names, open_migrated};
+use super::{access::can_read, changes::former_names, names::consumer_names, open_migrated};
 use crate::{Database, Error, Result, dead_letters::ExpiredLetters};
 
 const GROUPS: &str = "select $1 as name union select consumer_group from inbox_offsets where consumer = $1";
@@ -31,7 +31,8 @@ const PASS_BEFORE_WATCH: &str =
     "update inbox_cursors set next_offset = judged_from where consumer = $1 and next_offset < judged_from";
 
 const LAST_PAUSE: &str = "
-    select by_whom, why from inbox_decisions where (consumer, action) = ($1, 'pause') order by id desc limit 1";
+    select by_whom, why from inbox_decisions
+     where (consumer = $1 or consumer = any ($2)) and action = 'pause' order by id desc limit 1";
 
 const UNWATCH: &str = "
     with cursors as (delete from inbox_cursors where consumer = $1),
@@ -192,7 +193,8 @@ pub async fn describe_pause(session: Session<'_>) -> Result<Option<String>> {
     let describe = |row: &tokio_postgres::Row| {
         Ok(outbox::admin::describe_pause(row.try_get("by_whom")?, row.try_get("why")?))
     };
-    session.query(LAST_PAUSE, &[]).await?.first().map(describe).transpose()
+    let former = former_names(session).await?;
+    session.query(LAST_PAUSE, &[(&former, Type::TEXT_ARRAY)]).await?.first().map(describe).transpose()
 }
 
 /// Removes `topic` from a consumer's registration and offsets, and returns a sentence about the effect.

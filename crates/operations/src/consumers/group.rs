@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use inbox::{Session, status::ConsumerStatus, watches::Registration};
 use messaging::{
-    KafkaOptions, Offsets, admin,
-    group::{Group, GroupDescription},
+    KafkaOptions, Offsets, TopicPartition, admin,
+    group::{Group, GroupDescription, GroupOffset},
 };
 
 use crate::{Result, dead_letters::consumed_topics, watch::start::PresumedStart};
@@ -95,6 +95,21 @@ impl GroupState {
             similar,
         })
     }
+}
+
+/// The offsets that the group `name` has committed, including those that are 0. `topics` has the partition counts.
+pub(crate) async fn group_offsets(
+    client: &Group,
+    name: &str,
+    topics: &BTreeMap<String, usize>,
+) -> Result<BTreeMap<TopicPartition, GroupOffset>> {
+    let mut offsets = BTreeMap::new();
+    for (topic, count) in topics {
+        for (partition, offset) in client.offsets_of(name, topic, *count).await? {
+            offsets.insert(TopicPartition { topic: topic.clone(), partition }, offset);
+        }
+    }
+    Ok(offsets)
 }
 
 /// Counts the offsets that Kafka has deleted before the group has read them. They are no longer part of the lag.

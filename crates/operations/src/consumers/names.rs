@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use inbox::Session;
 use tokio_postgres::Client;
 
-use super::access::{can_read, has_inbox};
+use super::access::{can_read, has_inbox, open_inbox};
 use crate::{Database, Result, connection::begin_search};
 
 /// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
@@ -27,11 +28,23 @@ const RETIRED: &str = "
                    and p.processed_at not in (select at from dead_letter_decisions where action = 'discard')
                  order by p.processed_at desc limit 1) is null)";
 
+/// A replay can delete all ids of a consumer, and a rename leaves none under the old name.
+const WAS_CHANGED: &str = "
+    select where exists (select from inbox_replays where consumer = $1)
+              or exists (select from inbox_renames where $1 in (old_name, new_name))";
+
+const REPLAYED: &str = "select array(select consumer from inbox_replays)";
+const FORMER: &str = "select array(select old_name from inbox_renames where finished_at is not null)";
+
 /// The consumers that an inbox knows.
 #[derive(Default)]
 pub(crate) struct ConsumerNames {
     pub(crate) active: BTreeSet<String>,
     pub(crate) retired: BTreeSet<String>,
+    /// The consumers that have had a replay.
+    pub(crate) replayed: BTreeSet<String>,
+    /// The names that a rename has replaced.
+    pub(crate) former: BTreeSet<String>,
 }
 
 /// Returns the names of the consumers that have stored ids or offsets, and are not retired. Returns none if this role
@@ -42,6 +55,15 @@ pub async fn active_consumers(database: &Database) -> Result<BTreeSet<String>> {
         return Ok(BTreeSet::new());
     }
     Ok(consumer_names(&mut client).await?.active)
+}
+
+/// Whether the database's inbox has this consumer, or has had it. The role must be able to read the whole inbox.
+pub async fn knows_consumer(database: &Database, name: &str) -> Result<bool> {
+    let mut client = open_inbox(database).await?;
+    let ConsumerNames { active, retired, .. } = consumer_names(&mut client).await?;
+    Ok(active.contains(name)
+        || retired.contains(name)
+        || !Session::new(&client, name).query(WAS_CHANGED, &[]).await?.is_empty())
 }
 
 /// Returns no names if the database has no inbox.
@@ -57,7 +79,18 @@ pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames>
     {
         retired = query_names(tx.client(), RETIRED).await?;
     }
+    let mut replayed = BTreeSet::new();
+    let mut former = BTreeSet::new();
+    if can_read(tx.client(), "inbox_replays").await? {
+        replayed = query_names(tx.client(), REPLAYED).await?;
+    }
+    if can_read(tx.client(), "inbox_renames").await? {
+        former = query_names(tx.client(), FORMER).await?;
+    }
+
     let mut active = query_names(tx.client(), CONSUMERS).await?;
+    // A replay can delete all ids of a consumer with its own client.
+    active.extend(replayed.iter().cloned());
     active.retain(|name| !retired.contains(name));
 
     // A consumer that has failed on every event so far is known only by its stored offsets or its registration.
@@ -69,7 +102,7 @@ pub(crate) async fn consumer_names(client: &mut Client) -> Result<ConsumerNames>
     }
 
     tx.commit().await?;
-    Ok(ConsumerNames { active, retired })
+    Ok(ConsumerNames { active, retired, replayed, former })
 }
 
 async fn query_names(client: &Client, sql: &str) -> Result<BTreeSet<String>> {

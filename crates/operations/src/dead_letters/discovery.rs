@@ -38,7 +38,9 @@ pub struct Discovery {
     pub subscriptions: Vec<Subscription>,
     /// The database and name of each consumer that has an inbox. The shop's own three are left out.
     pub inboxes: Vec<(Database, String)>,
-    /// Why databases could not be read. The other two lists are complete only if this one is empty.
+    /// The names that consumers had before a rename.
+    pub former_names: BTreeSet<String>,
+    /// Why databases could not be read. The other lists are complete only if this one is empty.
     pub errors: Vec<Error>,
     /// The first database that could not be read.
     pub unread: Option<Database>,
@@ -59,7 +61,9 @@ impl Discovery {
         if !is_built_in {
             let mut client = pool.take(database).await?;
             let step = format!("cannot read the inbox in {}", database.name);
-            names.extend(consumer_names(&mut client).await.context(step)?.active);
+            let known = consumer_names(&mut client).await.context(step)?;
+            names.extend(known.active);
+            self.former_names.extend(known.former);
             pool.give_back(database, client);
             // A consumer may have no rows until it applies an event. With only one database, its inbox must be here.
             names.extend(filter.consumer.filter(|_| databases.all().len() == 1).map(str::to_owned));
@@ -109,6 +113,7 @@ pub async fn discover(databases: &Databases, topics: &[String]) -> Discovery {
     for found in join_all(groups.map(|schemas| discover_in(schemas, databases, topics))).await {
         all.subscriptions.extend(found.subscriptions);
         all.inboxes.extend(found.inboxes);
+        all.former_names.extend(found.former_names);
         all.errors.extend(found.errors);
         all.unread = all.unread.or(found.unread);
     }

@@ -135,7 +135,7 @@ impl Queue {
     }
 
     /// Marks the records that were resolved without a decision when the topic was read, so that they can expire.
-    pub(super) async fn mark_resolved(&mut self) -> Result<()> {
+    pub(crate) async fn mark_resolved(&mut self) -> Result<()> {
         let Some(Unmarked { ends, unresolved, late_copies }) = self.unmarked.take() else { return Ok(()) };
 
         // Without a decision of its own, a late copy would be unresolved once its original has expired.

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::{
     Result,
-    consumers::access::is_receiver,
+    consumers::{access::is_receiver, changes::former_names},
     dead_letters::{
         Subscription,
         letter::{ID_HEADERS, SKIPPED_REASON},
@@ -74,16 +74,16 @@ impl Matching {
         }
     }
 
-    fn ids<'a>(&'a self, record: &'a Received) -> impl Iterator<Item = Uuid> + 'a {
+    pub(crate) fn ids<'a>(&'a self, record: &'a Received) -> impl Iterator<Item = Uuid> + 'a {
         self.id_headers.iter().filter_map(|id_header| inbox::id_in(id_header, |name| record.header(name)))
     }
 
-    fn ignores(&self, record: &Received) -> bool {
+    pub(crate) fn ignores(&self, record: &Received) -> bool {
         self.ignored_types.iter().any(|ignored| ignored == event_type(record))
     }
 }
 
-fn event_type(record: &Received) -> &str {
+pub(crate) fn event_type(record: &Received) -> &str {
     record.header(header::EVENT_TYPE).or(record.header(header::CLOUDEVENTS_TYPE)).unwrap_or("unknown")
 }
 
@@ -196,35 +196,44 @@ pub fn compare_inbox<'a>(
         }
 
         if !found.is_explained() {
-            remove_dead_lettered(&mut found, kafka, subscription, matching, from, to).await?;
+            let mut names = vec![subscription.consumer.clone()];
+            names.extend(former_names(session).await?);
+            remove_dead_lettered(&mut found, kafka, subscription, &names, matching, from..to).await?;
         }
         Ok(found)
     })
 }
 
-/// Removes the records that the consumer itself has dead-lettered. A checker's dead letter explains nothing.
+/// Removes the records that the consumer itself has dead-lettered, under any of `names`.
+/// A checker's dead letter explains nothing.
 async fn remove_dead_lettered(
     found: &mut Comparison,
     kafka: &KafkaOptions,
     subscription: &Subscription,
+    names: &[String],
     matching: &Matching,
-    from: &Offsets,
-    to: &Offsets,
+    Range { start: from, end: to }: Range<&Offsets>,
 ) -> Result<()> {
-    let topic = subscription.dead_letter_topic();
-    let Range { start: starts, end: ends } = match ranges::retained(kafka, &topic).await {
-        Err(messaging::Error::NoTopic(_)) => return Ok(()),
-        retained => retained?,
-    };
-    let recent = starts.zip(&ends, |start, end| start.max(end - RECENT_DEAD_LETTERS));
+    let mut parts = Vec::new();
+    for name in names {
+        let topic = events::topic::dead_letter(&subscription.topic, name);
+        let Range { start: starts, end: ends } = match ranges::retained(kafka, &topic).await {
+            Err(messaging::Error::NoTopic(_)) => continue,
+            // The ACLs of a former name may have been removed.
+            Err(messaging::Error::Configuration { .. }) if *name != subscription.consumer => continue,
+            retained => retained?,
+        };
+        let recent = starts.zip(&ends, |start, end| start.max(end - RECENT_DEAD_LETTERS));
+        parts.extend([(topic.clone(), recent.clone()..ends), (topic, starts..recent)]);
+    }
 
     let was_compared = |Place { topic, partition, offset }: &Place| {
         *topic == subscription.topic
             && (from.get(topic, *partition)..to.get(topic, *partition)).contains(offset)
     };
     let mut without_id = BTreeSet::new();
-    for part in [&recent..&ends, &starts..&recent] {
-        let mut reader = RangeReader::new(kafka, &topic, part.start, part.end);
+    for (topic, part) in &parts {
+        let mut reader = RangeReader::new(kafka, topic, &part.start, &part.end);
         while let Some(records) = reader.next_batch().await? {
             for DeadLetter { received, reason, origin, .. } in
                 records.into_iter().filter_map(DeadLetter::read)

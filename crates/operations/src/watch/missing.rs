@@ -41,7 +41,7 @@ async fn read_letters(
 
 /// Forgets the skipped events that are in the inbox now. It first stores that their dead letters are resolved, or those
 /// would return once the ids are pruned.
-pub(super) async fn forget_resolved(
+pub(crate) async fn forget_resolved(
     session: Session<'_>,
     database: &Database,
     kafka: &KafkaOptions,

@@ -17,6 +17,7 @@ use inbox::watches::{self, Watch};
 use crate::{Database, Pool, Result, connection::begin_search};
 
 pub use checker::run_checker;
+pub(crate) use missing::forget_resolved;
 pub use missing::{discard_missing, events_with_letters};
 pub use register::{EmptyInbox, register_watch};
 
