@@ -20,7 +20,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     cursors,
-    history::{History, NOTES_PER_DELAY},
+    history::{History, NOTES_PER_DELAY, registered_at},
     missing::forget_resolved,
     round::Round,
 };
@@ -76,14 +76,16 @@ impl Checker {
     async fn round(&mut self) -> Result<Duration> {
         let client = self.pool.take(&self.database).await?;
         let session = Session::new(&client, &self.consumer);
+        let Some(since) = registered_at(session).await? else { return Ok(MAX_PAUSE) };
         let Some(watch) = watches::find(session).await? else { return Ok(MAX_PAUSE) };
         let registration = &watch.registration;
         let mut pause = (registration.delay / NOTES_PER_DELAY).clamp(MIN_PAUSE, MAX_PAUSE);
 
-        self.history.take_if(|history| history.registration != *registration);
+        self.history
+            .take_if(|history| history.registration != *registration || history.registered_at != since);
         let history = match &mut self.history {
             Some(history) => history,
-            empty => empty.insert(History::new(&self.kafka, registration)?),
+            empty => empty.insert(History::new(&self.kafka, registration, since)?),
         };
         // In the other order, another console could move a cursor past the end that this round knows.
         let cursors = cursors::read(session).await?;

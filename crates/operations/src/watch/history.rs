@@ -2,10 +2,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    time::Instant,
+    time::{Instant, SystemTime},
 };
 
-use inbox::watches::Registration;
+use inbox::{Session, watches::Registration};
 use messaging::{
     KafkaOptions, TopicPartition,
     group::{Group, PartitionLog},
@@ -20,8 +20,16 @@ use crate::Result;
 /// The group's offsets are noted this many times within the delay.
 pub(super) const NOTES_PER_DELAY: u32 = 6;
 
+/// A replay and a rename renew this time, in the transaction that takes ids away from the consumer's name.
+pub(super) async fn registered_at(session: Session<'_>) -> Result<Option<SystemTime>> {
+    let rows = session.query("select registered_at from inbox_watches where consumer = $1", &[]).await?;
+    Ok(rows.first().map(|row| row.try_get("registered_at")).transpose()?)
+}
+
 pub(super) struct History {
     pub(super) registration: Registration,
+    /// The notes count only while [`registered_at`] returns this.
+    pub(super) registered_at: SystemTime,
     pub(super) group: Group,
     /// Oldest first. Only the first can be older than the delay.
     notes: VecDeque<Note>,
@@ -33,9 +41,13 @@ pub(super) struct Note {
 }
 
 impl History {
-    pub(super) fn new(kafka: &KafkaOptions, registration: &Registration) -> Result<Self> {
+    pub(super) fn new(
+        kafka: &KafkaOptions,
+        registration: &Registration,
+        registered_at: SystemTime,
+    ) -> Result<Self> {
         let group = Group::new(kafka, &registration.group)?;
-        Ok(Self { registration: registration.clone(), group, notes: VecDeque::new() })
+        Ok(Self { registration: registration.clone(), registered_at, group, notes: VecDeque::new() })
     }
 
     /// Returns the current state of the partitions.

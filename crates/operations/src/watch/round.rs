@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use events::Place;
 use inbox::{
     Session,
+    changes::stop_reason,
     reasons::reason_ending,
     watches::{MissingEvent, Watch},
 };
@@ -19,7 +20,7 @@ use uuid::Uuid;
 
 use super::{
     cursors::{Change, Cursor, committed},
-    history::{History, Note},
+    history::{History, Note, registered_at},
     survey::Logs,
 };
 use crate::{
@@ -103,6 +104,16 @@ impl Round<'_> {
         let compared =
             compare_inbox(self.session.client, self.kafka, &subscription, &matching, &from, &to).await;
         let mut found = compared.context(format!("cannot compare {topic} with the inbox"))?;
+        if registered_at(self.session).await? != Some(self.history.registered_at) {
+            // A replay or a rename has taken ids away, so applied events would seem to be missing.
+            return Ok(false);
+        }
+        // Both commands have already checked that the consumer has no dead letter.
+        if !found.missing.is_empty()
+            && let Some(reason) = stop_reason(self.session).await?
+        {
+            return Err(Error::Unfinished(reason.to_string()));
+        }
 
         // A reader silently skips the records that retention deletes meanwhile, so the starts are read after it.
         let starts = self.history.group.starts(topics).await?;
