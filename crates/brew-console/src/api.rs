@@ -118,6 +118,7 @@ fn require_complete(problems: &[String]) -> problem::Result<()> {
 /// Redrive, discard or republish events. Only operators may call this endpoint.
 ///
 /// A redrive retries a waiting event, and a discard skips it.
+/// A republish leaves all of an outbox's targets alone if one is over 14 days old. Their outcomes say why.
 /// After an error, the action may be partly done. Repeating it causes at most duplicates.
 #[utoipa::path(post, path = "/api/v1/actions", request_body = ActionRequest, responses(
     (status = 200, description = "The outcome for each target", body = Vec<Outcome>),

@@ -201,7 +201,7 @@ async fn repair_once(setup: &Setup, suspects: &[i64]) -> Result<Vec<i64>, TurnEr
             let source = &setup.source.name;
             tracing::warn!(source, rows = ids.len(), "republishing, because {}", DECIDER.why);
             let selection = Selection { ids: Some(ids), ..Selection::default() };
-            outbox::admin::republish(client, &selection, DECIDER, false).await?;
+            outbox::admin::republish(client, &selection, DECIDER).await?;
         }
         Ok(keys)
     });

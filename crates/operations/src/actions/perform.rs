@@ -17,6 +17,7 @@ use crate::{
         letter::{self, envelope},
         position,
     },
+    pruning,
 };
 
 /// The maximum number of targets in one action.
@@ -45,16 +46,11 @@ pub async fn perform(
     let mut outcomes = Vec::new();
     for source in resolve(databases, kafka, action, targets).await? {
         if let Source::Outbox(database, ids) = &source
-            && action != Action::Discard
+            && let Some(why) = row_refusal(database, kafka, ids, action).await?
         {
-            let selection = Selection { ids: Some(ids.iter().copied().collect()), ..Selection::default() };
-            let topics = superseded_topics(&database.open().await?, &selection).await?;
-            if let Some(why) = refusal(compaction::objection(kafka, &topics).await) {
-                outcomes.extend(
-                    ids.iter().map(|id| outcome(Target::new(Kind::Row, &database.name, id), Err(&why))),
-                );
-                continue;
-            }
+            outcomes
+                .extend(ids.iter().map(|id| outcome(Target::new(Kind::Row, &database.name, id), Err(&why))));
+            continue;
         }
         outcomes.extend(match (source, action) {
             (Source::Outbox(database, ids), Action::Republish) => {
@@ -192,6 +188,30 @@ async fn refuse_reused_ids(database: &Database, ids: &BTreeSet<i64>, action: Act
     }
 }
 
+/// Returns why only `brewctl`, with a flag, may apply `action` to the rows `ids`.
+async fn row_refusal(
+    database: &Database,
+    kafka: &KafkaOptions,
+    ids: &BTreeSet<i64>,
+    action: Action,
+) -> Result<Option<String>> {
+    if action == Action::Discard {
+        return Ok(None);
+    }
+    let client = database.open().await?;
+    let selection = Selection { ids: Some(ids.iter().copied().collect()), ..Selection::default() };
+
+    if action == Action::Republish
+        && let Some(why) = pruning::republish_objection(&client, &selection).await?
+    {
+        return Ok(Some(format!(
+            "Refused: {why}. Select newer rows, or run `brewctl outbox republish` with --even-if-pruned."
+        )));
+    }
+    let topics = superseded_topics(&client, &selection).await?;
+    Ok(refusal(compaction::objection(kafka, &topics).await))
+}
+
 fn refusal(objection: Option<String>) -> Option<String> {
     objection
         .map(|why| format!("Refused: {why}. Select the key's newer events too, or run brewctl with --force."))
@@ -253,7 +273,7 @@ async fn republish(
     }
     if !dry_run && !effects.is_empty() {
         let selection = Selection { ids: Some(effects.keys().copied().collect()), ..Selection::default() };
-        outbox::admin::republish(&mut client, &selection, decider, false).await?;
+        outbox::admin::republish(&mut client, &selection, decider).await?;
     }
     let describe = |id| {
         outcome(

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use events::EventId;
@@ -15,14 +15,12 @@ use super::{
 };
 use crate::{
     Result, compaction,
+    pruning::{self, LONGEST_REPLAY_DAYS},
     ranges::{self, whole_topic},
     shop,
     spool::hash,
     verify::inbox::oldest_id_time,
 };
-
-/// The default of `inbox.longest_replay_ms`.
-const LONGEST_REPLAY: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// How far a publisher's clock may be behind its database's.
 const CLOCK_SKEW: Duration = Duration::from_mins(1);
@@ -131,7 +129,7 @@ pub async fn pruning_objection(queue: &Queue, entries: &[Entry]) -> Result<Optio
     }
 }
 
-/// The topic's other consumers keep an id for only [`LONGEST_REPLAY`] longer than Kafka keeps its record.
+/// A redrive also reaches the topic's other consumers.
 async fn age_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<String>> {
     // Each redrive gives another producer's record a new time, so only its first offset shows its age.
     let is_undated = |entry: &Entry| entry.created_at.is_none() && entry.was_redriven();
@@ -140,16 +138,16 @@ async fn age_objection(queue: &Queue, entries: &[Entry]) -> Result<Option<String
         starts = ranges::retained(&queue.kafka, &queue.event_topic).await?.start;
     }
 
-    let is_old = |time: SystemTime| time.elapsed().is_ok_and(|age| age > LONGEST_REPLAY);
+    let horizon = pruning::horizon();
     let may_be_pruned = |entry: &&Entry| {
         let Position { partition, offset } = entry.first_position();
         let has_expired = offset < starts.get(&queue.event_topic, partition);
-        is_old(entry.created_at.unwrap_or(entry.written_at)) || is_undated(entry) && has_expired
+        entry.created_at.unwrap_or(entry.written_at) < horizon || is_undated(entry) && has_expired
     };
     Ok(entries.iter().find(may_be_pruned).map(|entry| {
         format!(
-            "the event at {} may be over 14 days old, so other consumers of {} apply it again if they have \
-             pruned its id",
+            "the event at {} may be over {LONGEST_REPLAY_DAYS} days old, so other consumers of {} apply it again if \
+             they have pruned its id",
             entry.position(),
             queue.event_topic
         )

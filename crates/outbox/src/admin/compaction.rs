@@ -48,8 +48,7 @@ pub async fn newest_of_keys(client: &Client, ids: &[i64], topics: &[String]) -> 
 
 /// Lists the topics in which a selected row has a newer published event that is not selected.
 pub async fn superseded_topics(client: &Client, selection: &Selection) -> Result<Vec<String>, Error> {
-    let Selection { topic, aggregate_id, since, until, ids } = selection;
     let is_spill = is_spill(client).await?;
     let sql = include_str!("../../sql/superseded.sql");
-    Ok(client.query_one(sql, &[topic, aggregate_id, since, until, ids, &is_spill]).await?.try_get(0)?)
+    Ok(client.query_one(sql, &selection.parameters(&[&is_spill])).await?.try_get(0)?)
 }

@@ -23,7 +23,7 @@ pub use holders::lingering_writer;
 pub use kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics};
 pub use parked::{Action, Parked, RowSelector, decide, parked, reroute};
 pub use rename::{rename, source_name};
-pub use republish::{Selection, republish, require_unambiguous_ids};
+pub use republish::{SelectedRows, Selection, count_selected, republish, require_unambiguous_ids};
 pub use retention::{Retained, retained};
 pub use status::{Gauges, Status, describe_pause, gauges, has_pending_older_than, pause_reason, status};
 pub use stored_repair::store_repair;

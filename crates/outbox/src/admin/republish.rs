@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use database::Decider;
-use tokio_postgres::Client;
+use tokio_postgres::{Client, types::ToSql};
 
 use crate::{Error, maintenance::require_all_rows};
 
@@ -14,34 +14,68 @@ pub struct Selection {
     pub topic: Option<String>,
     /// The rows of this aggregate.
     pub aggregate_id: Option<String>,
-    /// The rows published at or after this time.
+    /// The rows created at or after this time.
     pub since: Option<SystemTime>,
-    /// The rows published before this time.
+    /// The rows created before this time.
     pub until: Option<SystemTime>,
     /// The rows with these ids.
     pub ids: Option<Vec<i64>>,
+    /// The rows last published at or after this time. Republishing a row changes that time.
+    pub published_since: Option<SystemTime>,
+    /// The rows last published before this time.
+    pub published_until: Option<SystemTime>,
 }
 
-const COUNT: &str = "
-    select count(*) from outbox
-     where published_at >= coalesce($3::timestamptz, '-infinity')
-       and published_at < coalesce($4::timestamptz, 'infinity')
-       and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)
-       and ($5::bigint[] is null or id = any ($5))";
+impl Selection {
+    /// The parameters $1 to $7 of each query that takes a selection, followed by `more`.
+    pub(super) fn parameters<'a>(&'a self, more: &[&'a (dyn ToSql + Sync)]) -> Vec<&'a (dyn ToSql + Sync)> {
+        let Self { topic, aggregate_id, since, until, ids, published_since, published_until } = self;
+        let own: [&(dyn ToSql + Sync); _] =
+            [topic, aggregate_id, since, until, ids, published_since, published_until];
+        [&own, more].concat()
+    }
+}
+
+/// The rows that match a [`Selection`].
+pub struct SelectedRows {
+    /// The number of rows that [`republish`] would send again.
+    pub published: i64,
+    /// The number of pending, parked and discarded rows, which [`republish`] leaves alone.
+    pub unpublished: i64,
+    /// The earliest creation time of the published rows.
+    pub first_created: Option<SystemTime>,
+}
+
+/// Counts the rows that match `selection`.
+///
+/// # Errors
+/// Returns an error if a statement fails, or while partition maintenance is moving published rows.
+pub async fn count_selected(client: &Client, selection: &Selection) -> Result<SelectedRows, Error> {
+    require_all_rows(client).await?;
+
+    let row =
+        client.query_one(include_str!("../../sql/count_selected.sql"), &selection.parameters(&[])).await?;
+    Ok(SelectedRows {
+        published: row.try_get("published")?,
+        unpublished: row.try_get("unpublished")?,
+        first_created: row.try_get("first_created")?,
+    })
+}
 
 /// Checks that each of the selection's ids matches only one row. To select two rows that share an id, list it twice.
 pub async fn require_unambiguous_ids(client: &Client, selection: &Selection) -> Result<(), Error> {
-    let Selection { topic, aggregate_id, since, until, ids: Some(ids) } = selection else { return Ok(()) };
-    let sql = include_str!("../../sql/ambiguous_id.sql");
-    match client.query_opt(sql, &[topic, aggregate_id, since, until, ids]).await? {
+    if selection.ids.is_none() {
+        return Ok(());
+    }
+    match client.query_opt(include_str!("../../sql/ambiguous_id.sql"), &selection.parameters(&[])).await? {
         Some(row) => Err(Error::AmbiguousId(row.try_get("id")?)),
         None => Ok(()),
     }
 }
 
-/// Resets the selected rows to pending and returns their number. With `dry_run`, only counts them.
+/// Resets the selected rows to pending and returns their number.
 ///
-/// The rows keep their ids, so consumers skip the events that they have already applied. Publishers wait while this
+/// The rows keep their ids, so consumers skip the events whose ids they still have. Publishers wait while this
 /// function runs, and then send each aggregate's rows in id order. Writers are not blocked.
 ///
 /// # Errors
@@ -51,21 +85,23 @@ pub async fn republish(
     client: &mut Client,
     selection: &Selection,
     decider: Decider<'_>,
-    dry_run: bool,
 ) -> Result<i64, Error> {
-    let Selection { topic, aggregate_id, since, until, ids } = selection;
-    if dry_run {
-        require_all_rows(client).await?;
-        return Ok(client.query_one(COUNT, &[topic, aggregate_id, since, until, ids]).await?.try_get(0)?);
-    }
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '30s'; select from outbox_shard order by shard for update")
         .await?;
     require_all_rows(tx.client()).await?;
 
-    let sql = include_str!("../../sql/republish.sql");
-    let rows =
-        tx.query_one(sql, &[topic, aggregate_id, since, until, &decider.who, &decider.why, ids]).await?;
+    let rows = requeue(tx.client(), selection, decider).await?;
     tx.commit().await?;
-    Ok(rows.try_get(0)?)
+    Ok(rows)
+}
+
+/// The caller's transaction must have locked the shards of the selected rows.
+pub(super) async fn requeue(
+    client: &Client,
+    selection: &Selection,
+    decider: Decider<'_>,
+) -> Result<i64, Error> {
+    let parameters = selection.parameters(&[&decider.who, &decider.why]);
+    Ok(client.query_one(include_str!("../../sql/republish.sql"), &parameters).await?.try_get(0)?)
 }

@@ -3,7 +3,7 @@
 use database::Decider;
 use tokio_postgres::{Client, types::Type};
 
-use super::compaction::newest_of_keys;
+use super::{Selection, compaction::newest_of_keys, republish::requeue};
 use crate::{Error, maintenance::require_all_rows};
 
 const LOCK_SHARDS: &str = "
@@ -42,10 +42,7 @@ pub async fn store_repair(
     let overtaken = keys.iter().filter(|newest| newest.is_published && newest.id != newest.first_id);
     let requeued: Vec<i64> = overtaken.map(|newest| newest.id).collect();
     if !requeued.is_empty() {
-        let (any_text, any_time) = (None::<&str>, None::<std::time::SystemTime>);
-        let sql = include_str!("../../sql/republish.sql");
-        tx.execute(sql, &[&any_text, &any_text, &any_time, &any_time, &decider.who, &decider.why, &requeued])
-            .await?;
+        requeue(tx.client(), &Selection { ids: Some(requeued), ..Selection::default() }, decider).await?;
     }
     tx.commit().await?;
     Ok(true)

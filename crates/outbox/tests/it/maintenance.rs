@@ -184,7 +184,7 @@ async fn dump_that_starts_before_an_attach_has_every_row() {
 }
 
 async fn republish_all(client: &mut Client) -> Result<i64, outbox::Error> {
-    outbox::admin::republish(client, &Selection::default(), Decider { who: "test", why: "test" }, false).await
+    outbox::admin::republish(client, &Selection::default(), Decider { who: "test", why: "test" }).await
 }
 
 #[tokio::test]
