@@ -10,10 +10,14 @@ use time::format_description::well_known::Rfc3339;
 /// The SQL function `outbox_append_bytes` adds this key to a row's `headers`, to show that the payload is binary.
 const BINARY_CONTENT_TYPE: &str = "outbox-binary-content-type";
 
-/// The relay ignores these names in a row's `headers` column, because an event's identity comes only from the row's
-/// columns.
-const RESERVED: [&str; 8] = [
+/// The SQL functions for follow-ups add this key to a row's `headers`. Only `brewctl outbox find` reads it.
+const CAUSE: &str = "outbox-cause";
+
+/// The relay ignores these names in a row's `headers` column. The first two only describe the row, and an event's
+/// identity comes only from the row's columns.
+const RESERVED: [&str; 9] = [
     BINARY_CONTENT_TYPE,
+    CAUSE,
     header::OUTBOX_ID,
     header::AGGREGATE_ID,
     header::OUTBOX_SOURCE,

@@ -30,9 +30,10 @@ async fn outbox_find_shows_an_event_and_its_duplicates() {
         let event = find(id).await;
         assert_eq!(event["event_id"], event_id);
         assert_eq!(event["records"].as_array().unwrap().len(), 2);
+        let applied_at = event["verdicts"][1]["applied_at"].as_str().unwrap();
         assert_eq!(
             event["verdicts"][1],
-            json!({"consumer": "payment-service", "outcome": "applied", "reason": null})
+            json!({"consumer": "payment-service", "outcome": "applied", "reason": null, "applied_at": applied_at})
         );
     }
     let shallow = run(&format!("outbox find {event_id} --depth 1")).await;

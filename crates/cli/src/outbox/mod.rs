@@ -1,5 +1,6 @@
 //! `brewctl outbox`: the commands that inspect and manage outboxes.
 
+mod conflicts;
 mod control;
 mod explain;
 mod find;
@@ -67,13 +68,13 @@ pub(crate) enum Command {
     /// Discard failed rows permanently and unblock their aggregates.
     #[command(alias = "skip")]
     Discard(parked::Decision),
-    /// Send published rows again, selected by id, topic, aggregate or time. Consumers skip the events that they have
-    /// already applied.
+    /// Send published rows again, selected by id, topic, aggregate or time. Consumers skip the events whose ids they
+    /// still have, so rows that are over 14 days old need --even-if-pruned.
     Republish(republish::Args),
     /// Check that every published row is in Kafka with the same key and value. Publishers can keep running.
     ///
     /// Exit codes: 0 if all is well, 1 if an event is missing or a compacted key ends on an old event, 2 if the check
-    /// failed or no row could be checked.
+    /// failed or no row could be checked. Inversions, and ids with several payloads, are only reported.
     Verify(verify::Args),
     /// Wait until every committed event has been applied, follow-ups included. Use this in tests.
     ///

@@ -1,44 +1,52 @@
 //! Reads from a consumer's database what became of given events.
 
+use std::time::SystemTime;
+
 use futures::future::try_join_all;
 use inbox::{Parameters, Session};
 use tokio_postgres::{Client, Row, types::Type};
 use uuid::Uuid;
 
-use super::access::{can_read, can_read_receiver_tables};
+use super::{
+    access::{can_read, can_read_receiver_tables},
+    changes::former_names,
+};
 use crate::{
     Database, Pool, Result,
     actions::{Kind, Target},
     connection::begin_search,
     dead_letters::{Subscription, letter::SKIPPED_REASON},
     failures::Failure,
+    timestamp,
 };
 
-/// Returns a row if an event is in a consumer's inbox. An inbox row identifies its event in one of two ways: by both
-/// the outbox id and the event id, or by an event id alone.
+/// Returns an event's rows in a consumer's inbox. An inbox row identifies its event in one of two ways: by both the
+/// outbox id and the event id, or by an event id alone.
 ///
 /// A discard also adds its event to the inbox. The event was `discarded` if a decision names one of its records, or has
 /// exactly the time of the inbox row. Version 1.0.0 stored a slightly later time. The event therefore
 /// `may_be_discarded` if a decision about its partition follows within five seconds, and matches no inbox row exactly.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
-                    where topic = $4 and action = 'discard'
+                    where topic = any ($4) and action = 'discard'
                       and (at = processed_at
                            -- An origin from before `dlq forget` is a position in another cluster.
                            or origin = any ($5)
-                              and id > all (select id from dead_letter_decisions where topic = $4 and partition = -1)))
+                              and id > all (select id from dead_letter_decisions
+                                             where topic = any ($4) and partition = -1)))
                as discarded,
            exists (select from dead_letter_decisions
-                    where topic = $4 and action = 'discard'
+                    where topic = any ($4) and action = 'discard'
                       and at between processed_at and processed_at + interval '5 seconds'
                       and not exists (select from processed_outbox_ids other
                                        where consumer = $3 and other.processed_at = at)
                       and (cardinality($5) = 0 or starts_with(origin, regexp_replace($5[1], '[0-9]+$', ''))))
-               as may_be_discarded
+               as may_be_discarded,
+           processed_at, outbox_id = 0 and event_id = $2 as is_by_event_id
       from processed_outbox_ids
      where (outbox_id = $1 and event_id = $2 or outbox_id = 0 and source = '' and event_id in ($2, $6))
        and consumer = $3
-     limit 1";
+     order by is_by_event_id desc";
 
 const WAITING: &str = "
     select id, attempts, is_parked, failure is not null as has_failed,
@@ -47,11 +55,11 @@ const WAITING: &str = "
       from inbox_waiting where event_id = any ($2) and (consumer = $1) is true
      order by generation, partition_count, partition, record_offset limit 1";
 
-/// A skip has exactly the time of the inbox row that it stored.
+/// A skip has exactly the time of the inbox row that it stored. Its audit entry can have a former name.
 const SKIPPED: &str = "
     select format('%s: %s', by_whom, why) as reason
-      from inbox_decisions join processed_outbox_ids using (consumer, event_id)
-     where (consumer, action, outbox_id, source, at) = ($1, 'skip', 0, '', processed_at) and event_id = any ($2)
+      from inbox_decisions join processed_outbox_ids p using (event_id)
+     where (p.consumer, action, outbox_id, source, at) = ($1, 'skip', 0, '', processed_at) and event_id = any ($2)
      limit 1";
 
 /// Lists the newest parked events if $1 is true, and otherwise the newest retrying ones.
@@ -96,6 +104,10 @@ pub enum EventState {
     /// A discarded dead letter.
     Discarded,
     AppliedOrDiscarded,
+    /// The consumer has applied another payload of the event's id.
+    Duplicate,
+    /// The consumer has applied either this payload or another one of the event's id.
+    AppliedOnePayload,
 }
 
 impl EventState {
@@ -112,6 +124,8 @@ impl EventState {
             Self::Applied => "applied",
             Self::Skipped | Self::Discarded => "discarded",
             Self::AppliedOrDiscarded => "applied or discarded",
+            Self::Duplicate => "duplicate",
+            Self::AppliedOnePayload => "applied one of the payloads",
         }
     }
 }
@@ -130,12 +144,26 @@ pub struct ConsumerResult {
     /// The failure that an operator can redrive or discard.
     pub target: Option<Target>,
     pub(crate) has_dead_letter: bool,
+    pub(crate) stored: Option<StoredId>,
+}
+
+/// An event's row in an inbox.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredId {
+    pub(crate) at: SystemTime,
+    /// Whether the row also stands for the events of other outbox rows that have the same event id.
+    pub(crate) is_by_event_id: bool,
 }
 
 impl ConsumerResult {
     /// The result at a consumer that has not been read.
     pub fn unknown(consumer: &str) -> Self {
         Self { consumer: consumer.to_owned(), ..Self::default() }
+    }
+
+    /// In the state `Applied`, when the handler's transaction began, in RFC 3339 and UTC.
+    pub fn applied_at(&self) -> Option<String> {
+        self.stored.filter(|_| self.state == EventState::Applied).map(|stored| timestamp::format(stored.at))
     }
 
     /// Completes the result of an event that only a dead letter topic has.
@@ -170,11 +198,16 @@ pub async fn consumer_results(
     let mut client = pool.take(&subscription.database).await?;
     let sees_waiting =
         can_read_receiver_tables(&client).await? && can_read(&client, "inbox_decisions").await?;
+    let mut letter_topics = vec![subscription.dead_letter_topic()];
+    for name in former_names(Session::new(&client, &subscription.consumer)).await? {
+        letter_topics.push(events::topic::dead_letter(&subscription.topic, &name));
+    }
 
     // The queries of all events share their round trips.
     let tx = begin_search(&mut client).await?;
-    let reads =
-        Vec::from_iter(events.iter().map(|event| read(tx.client(), subscription, event, sees_waiting)));
+    let reads = Vec::from_iter(
+        events.iter().map(|event| read(tx.client(), subscription, &letter_topics, event, sees_waiting)),
+    );
     let results = try_join_all(reads).await?;
     tx.commit().await?;
 
@@ -185,6 +218,7 @@ pub async fn consumer_results(
 async fn read(
     client: &Client,
     subscription: &Subscription,
+    letter_topics: &[String],
     event: &EventIds,
     sees_waiting: bool,
 ) -> Result<ConsumerResult> {
@@ -200,13 +234,19 @@ async fn read(
         (&event.outbox_id, Type::INT8),
         (&event.event_id, Type::UUID),
         (&subscription.consumer, Type::TEXT),
-        (&subscription.dead_letter_topic(), Type::TEXT),
+        (&letter_topics, Type::TEXT_ARRAY),
         (&event.records, Type::TEXT_ARRAY),
         (&event.bridged_id, Type::UUID),
     ];
     let stored = client.query_typed(IN_INBOX, values).await?;
 
     let mut result = ConsumerResult::unknown(&subscription.consumer);
+    if let Some(row) = stored.first() {
+        result.stored = Some(StoredId {
+            at: row.try_get("processed_at")?,
+            is_by_event_id: row.try_get("is_by_event_id")?,
+        });
+    }
     match (skipped, stored.first(), waiting) {
         (Some(row), ..) => {
             result.state = EventState::Skipped;

@@ -3,6 +3,7 @@
 //! The outbox has no full index on the aggregate id or the event id, because such an index would slow down every
 //! insert. A search therefore scans a limited range of the newest rows, and reports which range it scanned.
 
+mod conflicts;
 mod event;
 mod records;
 mod rows;
@@ -12,7 +13,8 @@ use messaging::KafkaOptions;
 
 use crate::{Database, Databases, Error, Pool, Result, timed};
 
-pub use event::{Event, Search};
+pub use conflicts::Conflict;
+pub use event::{Cause, Event, Match, Search};
 
 /// How many of each outbox's newest rows are searched by default.
 pub const DEFAULT_DEPTH: u32 = 100_000;
@@ -48,7 +50,7 @@ async fn search(
             Err(problem) => search.problems.push(problem),
         }
     }
-    search.events.sort_by_key(|event| (event.created_at.clone(), event.outbox_id));
+    search.events.sort_by_key(|event| (event.matched_by, event.created_at.clone(), event.outbox_id));
     if !search.events.is_empty() {
         let followed = async {
             timed::search("Kafka", records::add(kafka, &mut search)).await?;

@@ -1,13 +1,14 @@
 //! Finds each event's Kafka records. It reads only the partitions that the event's key has had, and only the offsets
-//! near the time at which the row was published.
+//! near the time at which the row was published. There it also finds the other payloads of the event's id.
 
 use std::ops::Range;
 
 use events::header;
-use messaging::{KafkaOptions, Offsets, group::Group, reader::RangeReader};
+use messaging::{KafkaOptions, Offsets, Received, group::Group, reader::RangeReader};
+use uuid::Uuid;
 
-use super::{Event, Search};
-use crate::{Result, stored_kafka::partitions_of_key};
+use super::{Conflict, Event, Search, conflicts};
+use crate::{Result, stored_kafka::partitions_of_key, timestamp, value_digest::ValueDigest};
 
 /// The search asks Kafka for the offset at the row's publish time. It then reads this many offsets on each side of that
 /// offset.
@@ -24,20 +25,31 @@ pub(super) async fn add(kafka: &KafkaOptions, search: &mut Search) -> Result<()>
         let only_at = |offset| Offsets::from_iter([(topic.as_str(), partition, offset)]);
         let mut reader = RangeReader::new(kafka, &topic, &only_at(offsets.start), &only_at(offsets.end));
         while let Some(batch) = reader.next_batch().await? {
-            for record in batch {
-                let ids =
-                    record.outbox_id().zip(record.header(header::EVENT_ID).and_then(|id| id.parse().ok()));
-                if let Some(event) =
-                    search.events.iter_mut().find(|event| ids == Some((event.outbox_id, event.event_id)))
-                {
-                    event.records.push(record.place().to_string());
-                }
-            }
+            batch.iter().for_each(|record| add_record(record, &mut search.events));
         }
         let (first, last) = (offsets.start, offsets.end - 1);
         search.searched.push(format!("{topic}: partition {partition}, offsets {first} to {last}"));
     }
     Ok(())
+}
+
+fn add_record(record: &Received, events: &mut [Event]) {
+    let event_id = record.header(header::EVENT_ID).and_then(|id| id.parse::<Uuid>().ok());
+    let Some((event_id, outbox_id)) = event_id.zip(record.outbox_id()) else { return };
+
+    for event in events.iter_mut().filter(|event| event.event_id == event_id) {
+        let position = record.place().to_string();
+        if event.outbox_id == outbox_id {
+            event.records.push(position.clone());
+        }
+        let other = Conflict {
+            outbox_id,
+            record: Some(position),
+            digest: ValueDigest::of_record(&record.payload),
+            created: record.header(header::CREATED_AT).and_then(|time| timestamp::parse(time).ok()),
+        };
+        conflicts::add(event, other);
+    }
 }
 
 /// Returns the offset ranges in which to search for `events`. The ranges are sorted and do not overlap.

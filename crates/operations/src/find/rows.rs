@@ -6,10 +6,10 @@ use outbox::{
 };
 use uuid::Uuid;
 
-use super::Event;
+use super::{Cause, Conflict, DEFAULT_DEPTH, Event, Match, conflicts};
 use crate::{
     Database, Pool, Result, connection::begin_search, list::page::payload_kind, stored_kafka::StoredKafka,
-    timestamp,
+    timestamp, value_digest::ValueDigest,
 };
 
 const MAX_MATCHES: i64 = 20;
@@ -35,7 +35,7 @@ pub(super) async fn find(
     };
     let (query, id, depth) = match wanted {
         Wanted::AnyId { query, depth } => (Some(query), query.parse().ok(), depth),
-        Wanted::Row(id) => (None, Some(id), 0),
+        Wanted::Row(id) => (None, Some(id), DEFAULT_DEPTH),
     };
     let tx = begin_search(&mut client).await?;
     let ids = tx
@@ -44,7 +44,13 @@ pub(super) async fn find(
     let (first, last): (i64, i64) = (ids.try_get("first")?, ids.try_get("last")?);
     let from = last - i64::from(depth) + 1;
     let event_id = query.and_then(|query| query.parse::<Uuid>().ok());
-    let rows = tx.query(include_str!("rows.sql"), &[&query, &id, &event_id, &from, &MAX_MATCHES]).await?;
+    let sql = ValueDigest::expand(include_str!("rows.sql"));
+    let rows = tx.query(&sql, &[&query, &id, &event_id, &from, &MAX_MATCHES]).await?;
+    let event_ids = rows.iter().map(|row| row.try_get("event_id")).collect::<Result<Vec<Uuid>, _>>()?;
+    let mut same_ids = Vec::new();
+    if !event_ids.is_empty() {
+        same_ids = tx.query(&ValueDigest::expand(include_str!("same_ids.sql")), &[&event_ids, &from]).await?;
+    }
     tx.commit().await?;
 
     let mut searched = if let Wanted::Row(id) = wanted {
@@ -72,7 +78,16 @@ pub(super) async fn find(
         };
         let blocked_by = explained.as_ref().and_then(|row| row.waits_for);
         let state = explained.as_ref().map_or("published", |row| row.state);
+        let matched_by = if query == Some(row.try_get("aggregate_id")?) {
+            Match::Key
+        } else if id == Some(outbox_id) {
+            Match::RowId
+        } else {
+            Match::EventId
+        };
+        let cause = Option::zip(row.try_get("cause_consumer")?, row.try_get("cause_id")?);
         events.push(Event {
+            matched_by,
             outbox: database.name.clone(),
             outbox_id,
             event_id: row.try_get("event_id")?,
@@ -88,6 +103,10 @@ pub(super) async fn find(
             waits_because: explained.as_ref().and_then(cause_of_wait),
             payload: row.try_get("payload")?,
             headers: row.try_get("headers")?,
+            cause: cause.map(|(consumer, id)| Cause { consumer, id }),
+            conflicts: Vec::new(),
+            first_written: row.try_get("created_at")?,
+            digest: row.try_get::<_, Option<&[u8]>>("digest")?.map(ValueDigest::of_row),
             trace_id: row.try_get("trace_id")?,
             unix_ms: row.try_get("unix_ms")?,
             layout: layouts.get(row.try_get::<_, &str>("topic")?).cloned(),
@@ -96,6 +115,19 @@ pub(super) async fn find(
         });
     }
     pool.give_back(database, client);
+
+    for row in &same_ids {
+        let event_id: Uuid = row.try_get("event_id")?;
+        for event in events.iter_mut().filter(|event| event.event_id == event_id) {
+            let other = Conflict {
+                outbox_id: row.try_get("id")?,
+                record: None,
+                digest: ValueDigest::of_row(row.try_get("digest")?),
+                created: row.try_get("created_at")?,
+            };
+            conflicts::add(event, other);
+        }
+    }
     Ok((events, searched))
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use events::{header, topic};
 use messaging::KafkaOptions;
 
-use super::Event;
+use super::{Event, conflicts};
 use crate::{
     Databases, Error, Pool, Result,
     consumers::{ConsumerResult, EventIds, EventState, consumer_results},
@@ -91,7 +91,8 @@ async fn add_verdicts(
         }
     }
 
-    for (event, result) in events.into_iter().zip(results) {
+    for (event, mut result) in events.into_iter().zip(results) {
+        conflicts::qualify(event, &mut result);
         if !(is_absent(&result) && matches!(evidence, Evidence::InboxOnly)) {
             event.results.push(result);
         }

@@ -6,7 +6,7 @@ use messaging::KafkaOptions;
 use outbox::kafka::StoredTopic;
 
 use super::{
-    MissingRow, Report,
+    MissingRow, Report, conflicts,
     order::{self, FirstCopy},
     report::MAX_EXAMPLES,
     retention::Partition,
@@ -46,8 +46,9 @@ pub(super) fn compare(
     let (mut absent, mut first_copies) = (Spool::new(rows)?, Spool::new(rows)?);
     let mut report = Report::default();
 
-    // 1. Find each row's records.
+    // 1. Find the ids that have several payloads, and each row's records.
     facts.for_each_bucket(|bucket: Bucket| {
+        conflicts::check(&bucket.rows, &bucket.records, &mut report);
         for row in bucket.rows {
             let copies = bucket.records.get(&row.event).map(Vec::as_slice).unwrap_or_default();
             let topic = position(&row);
@@ -105,6 +106,7 @@ pub(super) fn compare(
     report.not_checked = report.removed_by_kafka + report.marked_before_adoption;
     report.missing_rows.sort_by_key(|row| row.outbox_id);
     report.inverted_rows.sort_by_key(|row| row.outbox_id);
+    report.conflicting_ids.sort_by_key(|id| id.outbox_id);
     Ok(report)
 }
 

@@ -4,9 +4,11 @@
 //! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so each
 //! row's record is in Kafka before the topics are read. The check therefore stays correct while publishers are running.
 //! `sources` reads the rows and the records, `retention` decides which records Kafka may have removed, `compare` builds
-//! the report, and `order` checks the order of one aggregate's records.
+//! the report, `order` checks the order of one aggregate's records, and `conflicts` finds the event ids that have
+//! several payloads.
 
 mod compare;
+mod conflicts;
 mod order;
 mod report;
 mod retention;
@@ -26,7 +28,7 @@ use crate::{
 use sources::{Estimate, Fact};
 use stale::KeyUse;
 
-pub use report::{InvertedRow, MissingRow, Report};
+pub use report::{ConflictingId, InvertedRow, MissingRow, Report};
 pub use sources::Window;
 
 /// Compares the rows in `window` with Kafka.
@@ -58,6 +60,7 @@ pub fn verify<'a>(
 }
 
 struct Spools {
+    /// The rows and records of one event id share a bucket, whatever their outbox ids are.
     by_event: Spool<Fact>,
     by_key: Spool<KeyUse>,
 }
@@ -65,8 +68,8 @@ struct Spools {
 impl Spools {
     fn add(&mut self, fact: &Fact) -> Result<()> {
         match fact {
-            Fact::Row(row) => self.by_event.add(row.event, fact),
-            Fact::Record(record) => self.by_event.add(record.event, fact),
+            Fact::Row(row) => self.by_event.add(row.event.0, fact),
+            Fact::Record(record) => self.by_event.add(record.event.0, fact),
             Fact::KeyUse(one) => self.by_key.add(one.key, one),
         }
     }

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
-/// A report lists at most this many missing rows, and at most this many out-of-order rows.
+/// A report lists at most this many examples of each kind of problem.
 pub(super) const MAX_EXAMPLES: usize = 10_000;
 
 /// The result of [`verify`](super::verify). Each marked row is counted in exactly one of `verified`, `missing`
@@ -37,6 +37,10 @@ pub struct Report {
     pub stale: u64,
     /// The ids of the newest rows of up to 10,000 stale keys. Republishing these rows repairs the keys.
     pub stale_rows: Vec<i64>,
+    /// The number of event ids that have several payloads, in their rows or in Kafka.
+    pub conflicts: u64,
+    /// Up to 10,000 of those ids, sorted by their outbox ids.
+    pub conflicting_ids: Vec<ConflictingId>,
     /// The earliest and latest `published_at` of all missing rows.
     #[serde(skip)]
     pub missing_between: Option<(SystemTime, SystemTime)>,
@@ -55,6 +59,21 @@ pub struct MissingRow {
     pub aggregate_id: String,
     /// True if Kafka has a record with this event id, but with a different key or value.
     pub differs: bool,
+}
+
+/// An event id that has several payloads, and its newest row.
+#[derive(Debug, Serialize)]
+pub struct ConflictingId {
+    /// The event id.
+    pub event_id: uuid::Uuid,
+    /// The row's id.
+    pub outbox_id: i64,
+    /// The row's topic.
+    pub topic: String,
+    /// The row's aggregate.
+    pub aggregate_id: String,
+    /// For a follow-up, the consumer that wrote it.
+    pub written_by: Option<String>,
 }
 
 /// An out-of-order row: another row of the same aggregate has a higher outbox id, but reached Kafka first.

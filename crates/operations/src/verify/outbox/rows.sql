@@ -1,17 +1,10 @@
 -- Selects the rows that were published from time $2 until time $3, for topic $1 or, if $1 is null, for all topics.
--- `digest` is the SHA-256 of the value that the row's Kafka record must have.
 with adoption as (
     select keep_through_id,
            exists (select from outbox_decisions where action = 'prune-adopted') as released
       from outbox_control)
 select id, event_id, source, topic, aggregate_id, least(created_at, published_at) as created_at, published_at,
-       sha256(case
-           when headers ->> 'outbox-binary-content-type' is null then convert_to(payload::text, 'UTF8')
-           when payload = 'null' then ''
-           when payload::text ~ '^"[A-Za-z0-9+/]*={0,2}"$' and length(payload::text) % 4 = 2
-               then decode(payload #>> '{}', 'base64')
-           else convert_to(payload::text, 'UTF8')
-       end) as digest,
+       {value_digest} as digest, headers #>> '{outbox-cause,consumer}' as written_by,
        -- $4 is when Brew's schema was installed. If Brew adopted an existing table, that table's previous relay had
        -- stopped before the installation. If an adopted row was published before the installation, the previous relay
        -- must have sent it.

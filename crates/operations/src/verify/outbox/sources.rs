@@ -15,7 +15,6 @@ use messaging::{
     reader::RangeReader,
 };
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc::Sender;
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
@@ -27,6 +26,7 @@ use crate::{
     ranges::{self, TIMEOUT},
     spool::{hash, send},
     timestamp::unix_ms,
+    value_digest::ValueDigest,
 };
 
 /// A topic is read from the `created_at` of its oldest outbox row, minus this margin. The margin is needed because a
@@ -71,8 +71,9 @@ pub(super) struct Row {
     pub(super) event: Event,
     pub(super) topic: String,
     pub(super) aggregate_id: String,
-    /// A hash of the topic, the key and the value.
-    pub(super) content: u64,
+    pub(super) content: Content,
+    /// For a follow-up, the consumer that wrote it.
+    pub(super) written_by: Option<String>,
     pub(super) created_at: SystemTime,
     pub(super) published_at: SystemTime,
     pub(super) before_adoption: bool,
@@ -81,12 +82,25 @@ pub(super) struct Row {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) event: Event,
-    /// A hash of the topic, the key and the value, computed in the same way as [`Row::content`].
-    pub(super) content: u64,
+    pub(super) content: Content,
     pub(super) partition: i32,
     pub(super) offset: i64,
     /// The header `outbox-after`.
     pub(super) after: Option<String>,
+}
+
+/// What a row and its record must have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Content {
+    /// A hash of the topic and the key.
+    destination: u64,
+    pub(super) value: ValueDigest,
+}
+
+impl Content {
+    fn new(topic: &str, key: &[u8], value: ValueDigest) -> Self {
+        Self { destination: hash((topic, key)), value }
+    }
 }
 
 /// How much [`read`] will send.
@@ -162,8 +176,8 @@ async fn read_rows(
     let times = [&window.since, &window.until, &installed_at].map(|time| (time as _, Type::TIMESTAMPTZ));
     let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 1] = [(&window.topic, Type::TEXT)];
     let mut first_created = BTreeMap::new();
-    let mut rows =
-        pin!(tx.query_typed_raw(include_str!("rows.sql"), parameters.into_iter().chain(times)).await?);
+    let sql = ValueDigest::expand(include_str!("rows.sql"));
+    let mut rows = pin!(tx.query_typed_raw(&sql, parameters.into_iter().chain(times)).await?);
     while let Some(row) = rows.try_next().await? {
         let (topic, aggregate_id): (String, String) = (row.try_get("topic")?, row.try_get("aggregate_id")?);
         let created_at: SystemTime = row.try_get("created_at")?;
@@ -179,7 +193,12 @@ async fn read_rows(
         }
         let row = Row {
             event: (row.try_get("event_id")?, row.try_get("id")?),
-            content: content(&topic, aggregate_id.as_bytes(), row.try_get("digest")?),
+            content: Content::new(
+                &topic,
+                aggregate_id.as_bytes(),
+                ValueDigest::of_row(row.try_get("digest")?),
+            ),
+            written_by: row.try_get("written_by")?,
             topic,
             aggregate_id,
             created_at,
@@ -266,13 +285,9 @@ impl ReadRange {
 fn fact_of(record: &Received) -> Option<Fact> {
     Some(Fact::Record(Record {
         event: (record.header(header::EVENT_ID)?.parse().ok()?, record.outbox_id()?),
-        content: content(&record.topic, &record.key, &Sha256::digest(&record.payload)),
+        content: Content::new(&record.topic, &record.key, ValueDigest::of_record(&record.payload)),
         partition: record.partition,
         offset: record.offset,
         after: record.predecessors().map(|found| found.to_string()),
     }))
-}
-
-fn content(topic: &str, key: &[u8], value_digest: &[u8]) -> u64 {
-    hash((topic, key, value_digest))
 }
