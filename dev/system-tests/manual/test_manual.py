@@ -88,9 +88,16 @@ def test_compose_example(terminal: Terminal) -> None:
     follow(terminal, rest)
 
 
-@pytest.mark.parametrize(("path", "source"), [(README, "app.py"), (DEVELOP, "test_app.py")], ids=["readme", "develop"])
+@pytest.mark.parametrize(
+    ("path", "source"),
+    [
+        pytest.param(README, "docs/quickstart/app.py", id="readme"),
+        pytest.param(DEVELOP, "docs/quickstart/test_app.py", id="develop"),
+        pytest.param("docs/outbox/change.md", "docs/outbox/change/services.py", id="change"),
+    ],
+)
 def test_excerpts_are_from_the_example(path: str, source: str) -> None:
-    example = [line.strip() for line in (ROOT / "docs/quickstart" / source).read_text().splitlines()]
+    example = [line.strip() for line in (ROOT / source).read_text().splitlines()]
     excerpts = re.findall(r"```python\n(.*?)```", (ROOT / path).read_text(), re.DOTALL)
 
     assert excerpts
