@@ -3,11 +3,13 @@
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
 from harness.application import Application
 from harness.installation import empty_folder
+from harness.terminal import Terminal, install_programs
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -44,3 +46,15 @@ def app(logs: Path, request: pytest.FixtureRequest) -> Iterator[Application]:
     schema = "brew" if request.node.get_closest_marker("runs_example") else None
     with Application(logs, schema) as application:
         yield application
+
+
+@pytest.fixture
+def terminal(logs: Path) -> Iterator[Terminal]:
+    with TemporaryDirectory(prefix="brew-dev-") as name:
+        # Postgres may run as another user.
+        Path(name).chmod(0o711)
+        project = Path(name, "my projé")
+        project.mkdir()
+        with Terminal(project, install_programs(Path(name, "bin")), logs) as opened:
+            opened.avoid_docker()
+            yield opened

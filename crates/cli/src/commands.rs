@@ -126,7 +126,7 @@ pub(crate) fn mention_dev_variables() {
     let is_dev = std::env::args_os().nth(1).is_some_and(|command| command == "dev");
     let has_addresses = ["DATABASE_URL", "KAFKA_BROKERS"].iter().all(|name| std::env::var_os(name).is_some());
 
-    if file.exists() && !is_dev && !has_addresses && dev::Running::find().url.is_none() {
+    if file.exists() && !is_dev && !has_addresses && dev::Running::find().urls.is_empty() {
         note(format_args!(
             "hint: for the servers of `brewctl dev`, start it and run `. {}` first",
             file.display()

@@ -16,7 +16,10 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::{
     offer::offer,
-    selection::{self, Selector, announce_change, is_maintenance_database, publisher_url, refuse_fallback},
+    selection::{
+        self, Selector, announce_change, dev_services, is_maintenance_database, publisher_url,
+        refuse_fallback,
+    },
 };
 
 #[derive(clap::Args)]
@@ -164,6 +167,9 @@ impl PublisherSelector {
             }
             selected.inputs.database_url = if url.is_some() { url.clone() } else { publisher_url()? };
             selected.fall_back_to_dev()?;
+            if url.is_none() {
+                selected.pin_dev_service()?;
+            }
         }
         Ok(selected)
     }
@@ -190,18 +196,32 @@ impl Selected {
         self.selection.variables.push(format!("DATABASE_URL={}", url_word(database)));
     }
 
-    /// Uses the servers of `brewctl dev`, unless a file is given. Its broker serves only its own database.
+    /// A command covers one of the databases of `brewctl dev`, so its advice must name that one.
+    fn pin_dev_service(&mut self) -> anyhow::Result<()> {
+        let Some(url) = self.inputs.database_url.clone() else { return Ok(()) };
+        if dev_services(&url).is_some() {
+            let database = Database::at(&url)?;
+            note(format_args!("this covers only {}; select another database with --source", database.name));
+            self.pin(&database, format!("--source {}", database.name));
+        }
+        Ok(())
+    }
+
+    /// Uses the servers of `brewctl dev`, unless a file is given. Its broker serves only its own databases.
     fn fall_back_to_dev(&mut self) -> anyhow::Result<()> {
         let Inputs { file: None, debezium: None, database_url, kafka_brokers, .. } = &mut self.inputs else {
             return Ok(());
         };
-        let Running { url: Some(dev_url), brokers, .. } = Running::find() else { return Ok(()) };
+        let Running { urls, brokers } = Running::find();
+        let Some(dev_url) = urls.first() else { return Ok(()) };
 
         if database_url.is_none() {
-            refuse_fallback(&dev_url)?;
+            refuse_fallback(dev_url)?;
             *database_url = Some(dev_url.clone());
         }
-        if *database_url == Some(dev_url) && std::env::var_os("KAFKA_BROKERS").is_none() {
+        if database_url.as_ref().is_some_and(|url| urls.contains(url))
+            && std::env::var_os("KAFKA_BROKERS").is_none()
+        {
             *kafka_brokers = brokers;
         }
         Ok(())

@@ -72,7 +72,7 @@ impl Args {
         }
 
         let dev = Running::find();
-        let is_for_dev = url_from_environment().is_none_or(|url| Some(url) == dev.url);
+        let is_for_dev = url_from_environment().is_none_or(|url| dev.urls.contains(&url));
         if let Some(brokers) = &self.brokers {
             return kafka_options(brokers);
         }
@@ -80,7 +80,7 @@ impl Args {
         let configured = std::env::var("BREW__KAFKA__BROKERS").ok();
         if configured.is_none()
             && is_for_dev
-            && let Some(dev_url) = &dev.url
+            && let Some(dev_url) = dev.urls.first()
         {
             refuse_fallback(dev_url)?;
         }

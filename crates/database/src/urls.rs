@@ -4,16 +4,24 @@ use crate::{ConnectionString, ConnectionStringError, connection_string::syntax::
 
 /// The variable in which `brewctl dev` passes the URL of its own database, with Brew's schema.
 pub const DEV_URL: &str = "BREW_DEV_URL";
+/// Like [`DEV_URL`], with a comma-separated URL for each of its own databases.
+pub const DEV_URLS: &str = "BREW_DEV_URLS";
 /// The URL parameters that only Brew understands.
 const BREW_PARAMETERS: [&str; 3] = ["schema=", "password_file=", "password_command="];
 
-/// Returns `DATABASE_URL`. If that is the database of `brewctl dev`, adds Brew's schema. The variable itself lacks the
+/// Returns `DATABASE_URL`. If that is a database of `brewctl dev`, adds Brew's schema. The variable itself lacks the
 /// schema, because the application's driver would refuse it.
 #[must_use]
 pub fn url_from_environment() -> Option<String> {
     let url = std::env::var("DATABASE_URL").ok()?;
-    let with_schema = std::env::var(DEV_URL).ok().filter(|dev| plain_url(dev) == url);
-    Some(with_schema.unwrap_or(url))
+    let mut dev_urls = std::env::var(DEV_URL).into_iter().chain(dev_urls_from_environment());
+    Some(dev_urls.find(|dev| plain_url(dev) == url).unwrap_or(url))
+}
+
+/// Returns the URLs in [`DEV_URLS`].
+#[must_use]
+pub fn dev_urls_from_environment() -> Vec<String> {
+    std::env::var(DEV_URLS).unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
 }
 
 /// Removes the parameters that an application's driver would refuse.

@@ -20,7 +20,7 @@ pub fn spring_variables(database_url: &str, brokers: &str) -> BTreeMap<&'static 
     variables
 }
 
-fn jdbc_url(database: &ConnectionString) -> Option<String> {
+pub(crate) fn jdbc_url(database: &ConnectionString) -> Option<String> {
     let host = database.get("host").filter(|host| !host.contains(['/', ',']))?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let mut url =

@@ -18,6 +18,8 @@ pub struct Advisor {
     pub sources: Vec<Database>,
     /// Whether there is one source, and no variable makes any command prefer another database.
     pub has_default: bool,
+    /// Whether a command without options covers all sources, as it does for the databases of `brewctl dev`.
+    pub selects_all: bool,
 }
 
 impl Advisor {
@@ -34,7 +36,7 @@ impl Advisor {
     }
 
     /// The options of `brewctl inbox` and `brewctl dlq`.
-    pub(crate) fn for_inbox(&self, database: &Database) -> String {
+    pub fn for_inbox(&self, database: &Database) -> String {
         self.shared() + &self.source(database).unwrap_or_else(|| format!(" --url {}", url_word(database)))
     }
 
@@ -53,7 +55,7 @@ impl Advisor {
 
     /// The options of a command that should cover all outboxes of the settings that have `database`.
     pub fn for_outboxes_with(&self, database: &Database) -> String {
-        if self.config.is_some() && self.is_source(database) {
+        if (self.config.is_some() || self.selects_all) && self.is_source(database) {
             self.shared()
         } else {
             self.for_outbox(database)

@@ -7,30 +7,14 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
-from tempfile import TemporaryDirectory
-
-import pytest
 
 from harness.application import TOKEN, Application
 from harness.installation import PROGRAMS, until
-from harness.terminal import Terminal, install_programs
+from harness.terminal import Terminal
 
 # A server that ignores SIGTERM, behind a wrapper that does not forward signals.
 STUBBORN = """sh -c '(trap "" TERM; echo stubborn; exec sleep 600) & wait'"""
-
-
-@pytest.fixture
-def terminal(logs: Path) -> Iterator[Terminal]:
-    with TemporaryDirectory(prefix="brew-dev-") as name:
-        # Postgres may run as another user.
-        Path(name).chmod(0o711)
-        project = Path(name, "my projé")
-        project.mkdir()
-        with Terminal(project, install_programs(Path(name, "bin")), logs) as opened:
-            opened.avoid_docker()
-            yield opened
 
 
 def use_servers(terminal: Terminal, app: Application) -> str:
@@ -240,7 +224,7 @@ def test_each_delivery_prints_one_line(app: Application, terminal: Terminal) -> 
     dev.await_output(f"{app.name} a unknown: the handler answered 204 No Content (")
 
     assert dev.output().count(f"{app.name} <- ") == len(app.requests)
-    assert "parked until `brewctl inbox redrive --all`" in dev.output()
+    assert f"parked until `brewctl inbox redrive --all --of {app.name}`" in dev.output()
     assert app.requests[0].headers["authorization"] == f"Bearer {TOKEN}"
     assert TOKEN not in dev.output() + terminal.run("cat .brew/dev.env")
 

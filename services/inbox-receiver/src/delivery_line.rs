@@ -20,7 +20,10 @@ pub(crate) fn print(settings: &'static Settings, request: &Request, answer: &Ans
     };
     let is_parked =
         request.tickets.len() == 1 && matches!(answer.outcome, Outcome::Rejected | Outcome::TooLarge);
-    let advice = if is_parked { "; parked until `brewctl inbox redrive --all`" } else { "" };
+    let advice = match is_parked {
+        true => format!("; parked until `brewctl inbox redrive --all --of {}`", settings.consumer),
+        false => String::new(),
+    };
     let line = format!(
         "{} <- {subject}: {} ({} ms){advice}",
         settings.consumer,

@@ -4,12 +4,13 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
 use database::ConnectionString;
-use operations::outstanding::Outstanding;
+use operations::{Database, outstanding::Outstanding};
 use outbox::shared::{Schemas, matching_schemas, outbox_outside_search_path};
 use telemetry::output::{line, note, printable};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::selector::{OutboxSelector, PipelineSelector};
+use crate::selection::dev_services;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A check may outlast --timeout by this much, so that the last one can still report a cause.
@@ -71,7 +72,15 @@ async fn report_success(outstanding: &mut Outstanding<'_>) {
 /// The application may write to an outbox that the URL does not reach. The wait would then succeed too early.
 async fn require_schema(selector: &OutboxSelector) -> anyhow::Result<()> {
     let databases = selector.all().await?;
-    let [database] = databases.all() else { return Ok(()) };
+    for database in databases.all() {
+        if databases.all().len() == 1 || dev_services(&database.url).is_some() {
+            require_schema_of(database).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn require_schema_of(database: &Database) -> anyhow::Result<()> {
     if database.url.parse::<ConnectionString>()?.get("schema").is_some() {
         return Ok(());
     }

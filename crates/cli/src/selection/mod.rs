@@ -1,5 +1,6 @@
 //! Selects the databases and the Kafka brokers of a command. [`rule`] has the order of the options and variables.
 
+mod dev;
 mod rule;
 mod selector;
 mod settings;
@@ -7,6 +8,7 @@ mod shop;
 mod target;
 mod urls;
 
+pub(crate) use dev::dev_services;
 pub(crate) use rule::{INBOX_URL, Subject, publisher_url, refuse_fallback};
 pub(crate) use selector::{Selector, announce_change, with_inboxes};
 pub(crate) use settings::Settings;

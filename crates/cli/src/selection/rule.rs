@@ -8,6 +8,8 @@
 //! 4. `BREW_OUTBOX_URL`, which only commands for outboxes read.
 //! 5. `DATABASE_URL`.
 //! 6. The local shop, the `BREW__SOURCES__` variables, and a `brewctl dev` that runs in this folder.
+//!
+//! Without `--config`, a `DATABASE_URL` that names one database of `brewctl dev` selects them all.
 
 use anyhow::{Context, ensure};
 use database::urls::url_from_environment;

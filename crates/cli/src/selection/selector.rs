@@ -7,6 +7,7 @@ use operations::{Database, Databases, advice::Advisor};
 use telemetry::output::{note, printable};
 
 use super::{
+    dev::{are_dev_services, dev_services, find_inbox},
     rule::{Candidates, Choice, INBOX_URL, OUTBOX_URL, Subject, refuse_fallback},
     shop::{databases_at, is_maintenance_database, shop_databases, with_added_services},
     target::Target,
@@ -52,6 +53,10 @@ impl Selector {
     /// Returns the database that holds the inbox of `consumer`.
     pub(crate) async fn inbox(&self, consumer: Option<&str>) -> anyhow::Result<Database> {
         let databases = self.databases(Subject::Inbox).await?;
+        if are_dev_services(databases.all()) {
+            return find_inbox(databases.all(), consumer).await;
+        }
+
         // Each of the shop's databases has the name of its consumer.
         Ok(databases.select(consumer.filter(|_| databases.is_shop()), "--source")?)
     }
@@ -61,6 +66,12 @@ impl Selector {
             Choice::Url(url) => expand_patterns([Database::at(&url).context("--url")?]).await,
             Choice::Config => expand_patterns(self.target.settings()?.databases()?).await,
             Choice::DatabaseUrl(url) => {
+                if self.target.config.is_none()
+                    && let Some(urls) = dev_services(&url)
+                {
+                    return databases_of_dev(&urls);
+                }
+
                 // `inbox` needs one database, so a database of the shop does not add the shop's others.
                 let may_be_shop = self.target.config.is_none()
                     && ConnectionString::schema_pattern(&url).is_none()
@@ -88,9 +99,9 @@ impl Selector {
 
         let unknown =
             "no database is known; set DATABASE_URL, start `brewctl dev`, or run `make up` for the shop";
-        let dev_url = Running::find().url.context(unknown)?;
-        refuse_fallback(&dev_url)?;
-        expand_patterns([Database::at(&dev_url)?]).await
+        let urls = Running::find().urls;
+        refuse_fallback(urls.first().context(unknown)?)?;
+        databases_of_dev(&urls)
     }
 
     /// Returns the value of `--url` or `BREW_OUTBOX_URL`, if that selects the outbox.
@@ -109,6 +120,7 @@ impl Selector {
             && let Ok(sources) = self.sources().await
         {
             advisor.has_default = sources.all().len() == 1 && self.is_unambiguous();
+            advisor.selects_all = are_dev_services(sources.all()) && self.is_unambiguous();
             advisor.sources = sources.all().to_vec();
         }
         advisor
@@ -121,6 +133,10 @@ impl Selector {
             !has_rival && Candidates { url: None, ..all }.choose(Subject::Inbox).is_ok()
         })
     }
+}
+
+fn databases_of_dev(urls: &[String]) -> anyhow::Result<Databases> {
+    Ok(Databases::Own(urls.iter().map(|url| Database::at(url)).collect::<Result<_, _>>()?))
 }
 
 /// A URL with a pattern, such as `?schema=tenant_*`, becomes one entry for each matching schema that has an outbox.

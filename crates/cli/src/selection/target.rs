@@ -46,7 +46,7 @@ impl Target {
     /// Like [`Self::kafka`], but never pairs the broker of `brewctl dev` with another database.
     pub(crate) fn kafka_for(&self, databases: &Databases) -> anyhow::Result<KafkaOptions> {
         let dev = Running::find();
-        let is_dev = databases.all().first().is_some_and(|database| Some(&database.url) == dev.url.as_ref());
+        let is_dev = databases.all().first().is_some_and(|database| dev.urls.contains(&database.url));
 
         // `--source` selects one of the shop's databases alone.
         let shop = State::found(&self.profile)?.unwrap_or_default();

@@ -21,9 +21,9 @@ const TABLES_OF_USE: [&str; 3] = ["outbox", "outbox_timers", "outbox_replicas"];
 /// The last published event is searched in this many offsets at the end of each partition.
 const SEARCHED_OFFSETS: i64 = 1000;
 
-/// The permission to publish the database's outboxes to one cluster.
+/// The permission to publish the databases' outboxes to one cluster.
 pub(super) struct Binding {
-    database: Database,
+    databases: Vec<Database>,
     cluster: String,
 }
 
@@ -36,17 +36,17 @@ impl Binding {
         consent: Consent,
     ) -> anyhow::Result<Option<Self>> {
         let kafka = kafka_options(&addresses.brokers.value)?;
-        let database = Database::at(&addresses.database.value)?;
+        let databases = addresses.databases();
         let cluster = admin::cluster_id(&kafka, KAFKA_TIMEOUT).await.context("cannot connect to Kafka")?;
         let Some(cluster) = cluster else { return Ok(None) };
         if addresses.database.is_own || consent == Consent::ToAnyOutbox {
-            return Ok(Some(Self { database, cluster }));
+            return Ok(Some(Self { databases, cluster }));
         }
 
         let consequence =
             format!("`brewctl dev` would send its events to the cluster {cluster}, and to no other");
         let local_fix = "If the database is yours alone, pass --yes once. Otherwise unset DATABASE_URL";
-        for outbox in database.clone().expand().await? {
+        for outbox in outboxes(&databases).await? {
             let client = outbox.open().await?;
             match (stored_cluster(&client).await?, consent) {
                 (Some(stored), _) if stored == cluster || stored == own_cluster => {}
@@ -65,19 +65,27 @@ impl Binding {
                 (None, _) => {}
             }
         }
-        Ok(Some(Self { database, cluster }))
+        Ok(Some(Self { databases, cluster }))
     }
 
     /// Does not wait for the first send, so that the next run recognises an outbox that this run has created.
     pub(super) async fn store(self) -> anyhow::Result<()> {
         let decider = database::Decider { who: "brewctl dev", why: "" };
-        for outbox in self.database.expand().await? {
+        for outbox in outboxes(&self.databases).await? {
             move_outbox(&outbox, &self.cluster, decider, false)
                 .await
                 .context("cannot store Kafka's cluster id")?;
         }
         Ok(())
     }
+}
+
+async fn outboxes(databases: &[Database]) -> anyhow::Result<Vec<Database>> {
+    let mut all = Vec::new();
+    for database in databases {
+        all.extend(Database::at(&database.url)?.expand().await?);
+    }
+    Ok(all)
 }
 
 async fn has_rows(client: &Client, table: &str) -> anyhow::Result<bool> {

@@ -3,7 +3,9 @@
 mod addresses;
 mod binding;
 mod children;
+mod consumers;
 mod handler;
+mod plan;
 mod programs;
 mod servers;
 mod workspace;
@@ -11,18 +13,12 @@ mod workspace;
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use anyhow::{Context, ensure};
-use inbox::watches::Registration;
 use messaging::admin;
-use operations::{
-    Database, Pool,
-    consumers::consumer_statuses,
-    topics::{PARTITIONS, TopicNames},
-    watch::{EmptyInbox, register_watch, watches_in},
-};
+use operations::topics::{PARTITIONS, TopicNames};
 use telemetry::output::note;
 use tokio::{
     signal::unix::{SignalKind, signal},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -32,10 +28,10 @@ use crate::{
     local::{self, port_or_free},
     profile::kafka_options,
 };
-use addresses::{APPLICATION, Addresses};
+use addresses::Addresses;
 use binding::Binding;
 use children::Children;
-use handler::{Handler, Reader};
+use plan::{Plan, Service};
 use programs::Programs;
 use servers::{Consent, Given};
 use workspace::{CONSOLE_URL, Workspace};
@@ -46,9 +42,6 @@ pub use workspace::Running;
 const INTERRUPTED: u8 = 130;
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// A developer should not wait a minute to learn of a skipped event.
-const WATCH_DELAY: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
 #[command(
@@ -58,6 +51,11 @@ pub struct Args {
     /// A topic that the application writes or reads. Can be repeated.
     #[arg(long, required_unless_present = "reset", value_parser = topic_name)]
     topic: Vec<String>,
+    /// Create this database, with its own outbox and inbox, instead of `app`. Can be repeated for several services.
+    ///
+    /// It holds the inbox of the listed consumers, by default of the consumer NAME. Its URL is in NAME_DATABASE_URL.
+    #[arg(long, requires = "topic", value_name = "NAME[:CONSUMER,...]", value_parser = Service::parse)]
+    database: Vec<Service>,
     /// Post the events to this URL. By default, the consumer is `app` and gets every topic. Can be repeated.
     #[arg(long, requires = "topic", value_name = "[CONSUMER[:TOPIC,...]=]URL")]
     handler: Vec<String>,
@@ -91,16 +89,9 @@ fn schema_name(text: &str) -> anyhow::Result<String> {
 }
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let handlers = Handler::parse_all(&args.handler, &args.topic)?;
-    let watched = args.watch.iter().map(|value| Reader::parse(value, &args.topic));
-    let watched: Vec<Reader> = watched.collect::<anyhow::Result<_>>().context("--watch")?;
-    ensure!(
-        watched.iter().all(|reader| handlers.iter().all(|handler| handler.consumer != reader.consumer)),
-        "--watch: a consumer with a --handler needs no watch"
-    );
-
+    let plan = Plan::new(&args)?;
     let workspace = Workspace::open()?;
-    let given = Given::from_environment(&workspace)?;
+    let given = Given::from_environment(&workspace, &plan.services)?;
     let consent = if args.topic.is_empty() { Consent::None } else { given.consent(args.yes).await? };
 
     let stop = CancellationToken::new();
@@ -114,9 +105,10 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 
     // A server's start is never cancelled, because the server could then be running without a record of it.
-    let result = match servers::start(&workspace, &given, args.schema.as_deref(), &stop).await {
+    let result = match servers::start(&workspace, &given, &plan.services, args.schema.as_deref(), &stop).await
+    {
         Ok(addresses) => {
-            let serving = serve(&args, &handlers, &watched, &addresses, &workspace, consent, &mut children);
+            let serving = serve(&args, &plan, &addresses, &workspace, consent, &mut children);
             stop.run_until_cancelled(serving).await.unwrap_or(Ok(ExitCode::from(INTERRUPTED)))
         }
         Err(error) => Err(error),
@@ -143,8 +135,7 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<AbortOnDropHandle
 
 async fn serve(
     args: &Args,
-    handlers: &[Handler],
-    watched: &[Reader],
+    plan: &Plan,
     addresses: &Addresses,
     workspace: &Workspace,
     consent: Consent,
@@ -152,36 +143,55 @@ async fn serve(
 ) -> anyhow::Result<ExitCode> {
     let binding = Binding::check(addresses, &workspace.cluster_id, consent).await?;
 
-    let consumer = handlers.first().map(|handler| &handler.consumer);
-    let consumer =
-        consumer.or(watched.first().map(|reader| &reader.consumer)).map_or(APPLICATION, String::as_str);
+    let consumer = plan.first_consumer();
     let console_port = port_or_free(workspace.previous_port(CONSOLE_URL))?;
     let console_url = format!("http://127.0.0.1:{console_port}");
     let token = workspace.save_variables(addresses, consumer, &console_url)?;
     let _running = workspace.mark_running().await?;
 
     let programs = Programs { addresses, token: &token };
-    programs.migrate().await?;
+    for database in addresses.databases() {
+        programs.migrate(&database).await?;
+    }
     if let Some(binding) = binding {
         binding.store().await?;
     }
     create_missing_topics(&addresses.brokers.value, &args.topic).await?;
-    for reader in watched {
-        watch(reader, &args.ignore_type, addresses).await.context("--watch")?;
+    for database in &addresses.named {
+        note(format_args!(
+            "{:<9} {}: ${}_DATABASE_URL",
+            "database",
+            database.name,
+            database.name.to_ascii_uppercase()
+        ));
+    }
+
+    let database_of = |consumer: &str| addresses.find_database(plan.database_of(consumer));
+    for reader in &plan.watched {
+        let database = database_of(&reader.consumer)?;
+        let watch = consumers::watch(reader, &args.ignore_type, &database, &addresses.brokers.value);
+        watch.await.context("--watch")?;
     }
 
     children.start("outbox-publisher", programs.publisher()?)?;
     children.start("the console", programs.console(console_port)?)?;
-    for handler in handlers {
-        children.start("inbox-receiver", programs.receiver(handler, args.batch)?)?;
+    let mut registrations = Vec::new();
+    for handler in &plan.handlers {
+        let database = database_of(&handler.consumer)?;
+        children.start("inbox-receiver", programs.receiver(handler, &database, args.batch)?)?;
+        registrations.push(consumers::await_registration(handler, database));
     }
-    let registered = timeout(START_TIMEOUT, await_registration(&addresses.database.value, handlers));
+    let registered = timeout(START_TIMEOUT, async {
+        for registration in registrations {
+            registration.await?;
+        }
+        anyhow::Ok(())
+    });
     tokio::select! {
         registered = registered => registered.context("a receiver did not start; RUST_LOG=info shows why")??,
         exit = children.first_exit() => return exit,
     }
 
-    handlers.iter().for_each(|handler| note(format_args!("{:<9} {handler}", "consumer")));
     note(format_args!("{:<9} {console_url}", "console"));
     note(format_args!("ready. In another terminal, run `. {}` first.", workspace.variables_file.display()));
     if let Some(application) = programs.application(&args.command, consumer) {
@@ -204,46 +214,4 @@ async fn create_missing_topics(brokers: &str, topics: &[String]) -> anyhow::Resu
         operations::topics::create(&kafka, &names, PARTITIONS, None).await?;
     }
     Ok(())
-}
-
-/// Keeps the group, the id header and the ignored topics of an earlier `brewctl inbox watch`.
-async fn watch(reader: &Reader, ignored_types: &[String], addresses: &Addresses) -> anyhow::Result<()> {
-    let database = Database::at(&addresses.database.value)?;
-    let mut earlier =
-        watches_in(&mut Pool::default(), &database).await?.into_iter().map(|watch| watch.registration);
-    let earlier = earlier.find(|registration| registration.consumer == reader.consumer);
-
-    let registration = Registration {
-        consumer: reader.consumer.clone(),
-        group: earlier.as_ref().map_or(&reader.consumer, |earlier| &earlier.group).clone(),
-        topics: reader.topics.clone(),
-        ignored_topics: earlier.iter().flat_map(|earlier| earlier.ignored_topics.clone()).collect(),
-        id_header: earlier.map_or(events::header::EVENT_ID.to_owned(), |earlier| earlier.id_header),
-        ignored_types: ignored_types.to_vec(),
-        delay: WATCH_DELAY,
-    };
-    let kafka = kafka_options(&addresses.brokers.value)?;
-    let decider = database::Decider { who: "brewctl dev", why: "" };
-    register_watch(&database, &kafka, &registration, EmptyInbox::Accept, decider).await?;
-
-    note(format_args!("{:<9} {}: {}, watched", "consumer", reader.consumer, reader.topics.join(", ")));
-    Ok(())
-}
-
-/// `brewctl outbox wait` knows only the registered consumers, and the application may call it at once.
-async fn await_registration(url: &str, handlers: &[Handler]) -> anyhow::Result<()> {
-    let database = Database::at(url)?;
-    let mut pool = Pool::default();
-    loop {
-        let statuses = consumer_statuses(&mut pool, &database).await?;
-        let is_registered = |handler: &Handler| {
-            statuses.get(&handler.consumer).is_some_and(|status| {
-                status.is_registered && handler.topics.iter().all(|topic| status.topics.contains(topic))
-            })
-        };
-        if handlers.iter().all(is_registered) {
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }

@@ -3,15 +3,12 @@
 use std::{ffi::OsString, process::Stdio};
 
 use anyhow::{Context, ensure};
-use database::urls::{DEV_URL, plain_url};
+use database::urls::{DEV_URL, DEV_URLS, plain_url};
+use operations::Database;
 use telemetry::output::note;
 use tokio::process::Command;
 
-use super::{
-    addresses::{APPLICATION, Addresses},
-    handler::Handler,
-    workspace::TOKEN,
-};
+use super::{addresses::Addresses, handler::Handler, workspace::TOKEN};
 use crate::{
     service_command::{ONLY_ERRORS, service_command},
     spring::spring_variables,
@@ -29,13 +26,18 @@ pub(super) struct Programs<'a> {
 }
 
 impl Programs<'_> {
-    pub(super) async fn migrate(&self) -> anyhow::Result<()> {
-        let mut command = self.publisher()?;
-        let output = command.args(["migrate", "--inbox", "--name", APPLICATION]).output().await;
+    pub(super) async fn migrate(&self, Database { name, url }: &Database) -> anyhow::Result<()> {
+        let mut command = self.configure(service_command("outbox-publisher")?, &["BREW__RELAY__"]);
+        command.env("DATABASE_URL", url);
+        let output = command.args(["migrate", "--inbox", "--name", name]).output().await;
         let output = output.context("failed to start outbox-publisher")?;
 
         let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "cannot install the outbox and the inbox: {}", error.trim());
+        ensure!(
+            output.status.success(),
+            "cannot install the outbox and the inbox of {name}: {}",
+            error.trim()
+        );
         String::from_utf8_lossy(&output.stdout)
             .lines()
             .filter(|line| line.contains("warning"))
@@ -44,15 +46,29 @@ impl Programs<'_> {
     }
 
     pub(super) fn publisher(&self) -> anyhow::Result<Command> {
-        Ok(self.configure(service_command("outbox-publisher")?, &["BREW__RELAY__"]))
+        let mut command = self.configure(service_command("outbox-publisher")?, &["BREW__RELAY__"]);
+        if self.addresses.has_several_databases() {
+            // A publisher with sources ignores DATABASE_URL and KAFKA_BROKERS.
+            command.env("BREW__KAFKA__BROKERS", &self.addresses.brokers.value);
+            for Database { name, url } in &self.addresses.named {
+                command.env(format!("BREW__SOURCES__{}__URL", name.to_ascii_uppercase()), url);
+            }
+        }
+        Ok(command)
     }
 
-    pub(super) fn receiver(&self, handler: &Handler, batch: Option<usize>) -> anyhow::Result<Command> {
+    pub(super) fn receiver(
+        &self,
+        handler: &Handler,
+        database: &Database,
+        batch: Option<usize>,
+    ) -> anyhow::Result<Command> {
         let mut command = self.configure(service_command("inbox-receiver")?, &["BREW__HANDLER__"]);
         command.args(["--print-deliveries", &format!("--consumer={}", handler.consumer)]);
         command.args(handler.topics.iter().map(|topic| format!("--topic={topic}")));
         command.args(batch.map(|size| format!("--batch={size}")));
 
+        command.env("DATABASE_URL", &database.url);
         command.env("BREW__HANDLER__URL", handler.url.as_str());
         command.env(TOKEN, self.token);
         command.env("BREW__HANDLER__MAX_RETRY_DELAY_MS", MAX_RETRY_DELAY_MS);
@@ -63,8 +79,23 @@ impl Programs<'_> {
     pub(super) fn console(&self, port: u16) -> anyhow::Result<Command> {
         let mut command = self.configure(Command::new(std::env::current_exe()?), &[]);
         command.args(["console", "--development", &format!("--listen=127.0.0.1:{port}")]);
-        command.env("BREW_OUTBOX_URL", &self.addresses.database.value).stderr(Stdio::null());
+        command.stderr(Stdio::null());
+        self.select_outboxes(&mut command);
         Ok(command)
+    }
+
+    /// Makes `brewctl` cover every outbox, and gives it the schema.
+    fn select_outboxes(&self, command: &mut Command) {
+        match self.addresses.own_urls() {
+            Some(urls) => command.env(DEV_URLS, urls),
+            None => command.env_remove(DEV_URLS),
+        };
+
+        if self.addresses.has_several_databases() {
+            command.env_remove("BREW_OUTBOX_URL");
+        } else {
+            command.env("BREW_OUTBOX_URL", &self.addresses.database.value);
+        }
     }
 
     /// Removes Brew's variables, because one could name a server that the user has not confirmed. Kafka's login, and
@@ -96,8 +127,9 @@ impl Programs<'_> {
         command.args(arguments);
 
         command.env("DATABASE_URL", plain_url(url));
-        // The application's tests call `brewctl outbox wait`, which needs the schema.
-        command.env("BREW_OUTBOX_URL", url);
+        command.envs(self.addresses.service_variables());
+        // The application's tests call `brewctl outbox wait`.
+        self.select_outboxes(&mut command);
         command.env(DEV_URL, url);
         command.env("KAFKA_BROKERS", &self.addresses.brokers.value);
         command.envs(spring_variables(url, &self.addresses.brokers.value));

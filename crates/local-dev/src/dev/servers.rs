@@ -4,11 +4,13 @@ use std::{io::IsTerminal, net::IpAddr};
 
 use anyhow::{Context, anyhow, ensure};
 use database::ConnectionString;
+use operations::Database;
 use telemetry::output::note;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     addresses::{APPLICATION, Address, Addresses},
+    plan::Service,
     workspace::Workspace,
 };
 use crate::local::{self, own};
@@ -32,8 +34,13 @@ pub(super) enum Consent {
 }
 
 impl Given {
-    pub(super) fn from_environment(workspace: &Workspace) -> anyhow::Result<Self> {
-        let database = workspace.given("DATABASE_URL");
+    pub(super) fn from_environment(workspace: &Workspace, services: &[Service]) -> anyhow::Result<Self> {
+        let database = workspace.given_database();
+        ensure!(
+            database.is_none() || services.is_empty(),
+            "--database creates databases only on the Postgres that `brewctl dev` starts; unset DATABASE_URL"
+        );
+
         let brokers = workspace.given("KAFKA_BROKERS").map(|list| messaging::parse_brokers(&list));
         let brokers = brokers.transpose().map_err(|why| anyhow!("KAFKA_BROKERS: {why}"))?;
 
@@ -90,6 +97,7 @@ fn is_local(host: &str) -> bool {
 pub(super) async fn start(
     workspace: &Workspace,
     given: &Given,
+    services: &[Service],
     schema: Option<&str>,
     stop: &CancellationToken,
 ) -> anyhow::Result<Addresses> {
@@ -97,17 +105,24 @@ pub(super) async fn start(
         (given.database.is_none() || given.brokers.is_none()) && local::has_docker().await.is_ok();
 
     ensure_not_stopped(stop)?;
-    let mut database = match &given.database {
-        Some(url) => Address::given("postgres", "DATABASE_URL", url),
+    let mut named = Vec::new();
+    let database = match &given.database {
+        Some(url) => Address::given("postgres", "DATABASE_URL", &with_schema(url.clone(), schema)?),
         None => {
             let port = workspace.previous_port("DATABASE_URL");
             let server = own::start_postgres(&workspace.profile, has_docker, port).await?;
-            Address::own("postgres", create_database(&server.url, schema).await?, &server.what)
+            for Service { database: name, .. } in services {
+                let url = create_database(&server.url, name, schema).await?;
+                named.push(Database { name: name.clone(), url });
+            }
+
+            let url = match named.first() {
+                Some(first) => first.url.clone(),
+                None => create_database(&server.url, APPLICATION, schema).await?,
+            };
+            Address::own("postgres", url, &server.what)
         }
     };
-    if let Some(schema) = schema {
-        database.value = ConnectionString::with_schema(&database.value, schema).context("--schema")?;
-    }
 
     ensure_not_stopped(stop)?;
     let brokers = match &given.brokers {
@@ -119,7 +134,7 @@ pub(super) async fn start(
             Address::own("kafka", server.brokers, &server.what)
         }
     };
-    Ok(Addresses { database, brokers })
+    Ok(Addresses { database, named, brokers })
 }
 
 fn ensure_not_stopped(stop: &CancellationToken) -> anyhow::Result<()> {
@@ -127,36 +142,41 @@ fn ensure_not_stopped(stop: &CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the database's URL with the scheme `postgresql`, because SQLAlchemy refuses `postgres`.
-async fn create_database(server: &str, schema: Option<&str>) -> anyhow::Result<String> {
+/// Creates the database if it is missing. Returns its URL with the scheme `postgresql`, because SQLAlchemy refuses
+/// `postgres`.
+async fn create_database(server: &str, name: &str, schema: Option<&str>) -> anyhow::Result<String> {
     let client = operations::connect(server).await?;
-    if client.query("select from pg_database where datname = $1", &[&APPLICATION]).await?.is_empty() {
-        client.batch_execute(&format!("create database {APPLICATION}")).await?;
+    if client.query("select from pg_database where datname = $1", &[&name]).await?.is_empty() {
+        client.batch_execute(&format!("create database \"{name}\"")).await?;
     }
 
     if schema.is_some() {
-        pin_search_path(&client).await?;
+        pin_search_path(&client, name).await?;
     }
-    Ok(operations::database_url(server, APPLICATION)?.replacen("postgres:", "postgresql:", 1))
+    with_schema(operations::database_url(server, name)?.replacen("postgres:", "postgresql:", 1), schema)
 }
 
-/// Hides Brew's schema from the application, as in production. By default, the role `brew` would see the schema `brew`.
-/// An existing search path stays, because the application may depend on it.
-async fn pin_search_path(client: &tokio_postgres::Client) -> anyhow::Result<()> {
+fn with_schema(url: String, schema: Option<&str>) -> anyhow::Result<String> {
+    let Some(schema) = schema else { return Ok(url) };
+    ConnectionString::with_schema(&url, schema).context("--schema")
+}
+
+/// Hides Brew's schema from the application, as in production. By default, the role `brew` would see the schema `brew`,
+/// and create its tables there. The setting is for the whole server, so it covers the databases that the application
+/// creates. A database's own search path overrides it, and stays, because the application may depend on it.
+async fn pin_search_path(client: &tokio_postgres::Client, database: &str) -> anyhow::Result<()> {
+    client.batch_execute("alter role all set search_path = public").await?;
+
     let sql = "
         select setting from pg_db_role_setting join pg_database d on d.oid = setdatabase, unnest(setconfig) setting
-         where datname = $1 and setrole = 0 and starts_with(setting, 'search_path=')";
-    let row = client.query_opt(sql, &[&APPLICATION]).await?;
-
-    match row.as_ref().map(|row| row.try_get("setting")).transpose()? {
-        None => {
-            client.batch_execute(&format!("alter database {APPLICATION} set search_path = public")).await?
-        }
-        Some("search_path=public") => {}
-        Some(setting) => note(format_args!(
-            "warning: this database has {setting}, so SQL without Brew's schema may work only here; to change \
-             that, run: alter database {APPLICATION} set search_path = public"
-        )),
+         where datname = $1 and setrole = 0 and starts_with(setting, 'search_path=')
+           and setting <> 'search_path=public'";
+    if let Some(row) = client.query_opt(sql, &[&database]).await? {
+        let setting: &str = row.try_get("setting")?;
+        note(format_args!(
+            "warning: the database {database} has {setting}, so SQL without Brew's schema may work only here; to \
+             change that, run: alter database \"{database}\" set search_path = public"
+        ));
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use database::urls::{DEV_URL, plain_url};
+use database::urls::{DEV_URL, DEV_URLS, plain_url};
 use uuid::Uuid;
 
 use super::addresses::Addresses;
@@ -27,8 +27,8 @@ const VARIABLES_FILE: &str = "dev.env";
 /// The servers of the `brewctl dev` that runs in this folder. A server that the user has given is unknown.
 #[derive(Default)]
 pub struct Running {
-    /// The database's URL, with Brew's schema.
-    pub url: Option<String>,
+    /// The databases' URLs, with Brew's schema. The first is that of `DATABASE_URL`.
+    pub urls: Vec<String>,
     pub brokers: Option<String>,
 }
 
@@ -41,7 +41,10 @@ impl Running {
         }
 
         let mut variables = read_variables(&path);
-        Self { url: variables.remove(DEV_URL), brokers: variables.remove("KAFKA_BROKERS") }
+        // Version 1.6.0 saves only the one URL.
+        let urls = variables.remove(DEV_URLS).or(variables.remove(DEV_URL)).unwrap_or_default();
+        let urls = urls.split_terminator(',').map(str::to_owned).collect();
+        Self { urls, brokers: variables.remove("KAFKA_BROKERS") }
     }
 }
 
@@ -112,6 +115,14 @@ impl Workspace {
         std::env::var(name).ok().filter(|value| !value.is_empty() && self.previous(name) != Some(value))
     }
 
+    /// Returns `DATABASE_URL`, unless it names any database on the server of the last run. A terminal can have the URL
+    /// of another service, or of a database that the last run did not use.
+    pub(super) fn given_database(&self) -> Option<String> {
+        let own_server = self.previous("DATABASE_URL").and_then(|url| url.rsplit_once('/'));
+        let is_own = |url: &str| own_server.is_some_and(|(server, _)| url.starts_with(&format!("{server}/")));
+        self.given("DATABASE_URL").filter(|url| !is_own(url))
+    }
+
     /// Returns the handlers' token. The file omits given values, which can be secrets and could need quoting.
     pub(super) fn save_variables(
         &self,
@@ -123,9 +134,11 @@ impl Workspace {
         let own_token =
             self.previous(TOKEN).map_or_else(|| Uuid::new_v4().simple().to_string(), str::to_owned);
         let own_url = addresses.database.if_own().map(plain_url);
+        let own_urls = addresses.own_urls();
         let variables = [
             ("DATABASE_URL", own_url.as_deref()),
             (DEV_URL, addresses.database.if_own()),
+            (DEV_URLS, own_urls.as_deref()),
             ("KAFKA_BROKERS", addresses.brokers.if_own()),
             ("CONSUMER_NAME", Some(consumer)),
             (CONSOLE_URL, Some(console_url)),
@@ -138,6 +151,9 @@ impl Workspace {
             if let Some(value) = value {
                 writeln!(file, "export {name}={value}")?;
             }
+        }
+        for (name, value) in addresses.service_variables() {
+            writeln!(file, "export {name}='{value}'")?;
         }
         if let (Some(url), Some(brokers)) = (&own_url, addresses.brokers.if_own()) {
             for (name, value) in spring_variables(url, brokers) {
