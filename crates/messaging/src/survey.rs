@@ -50,7 +50,9 @@ impl Group {
         let topic = topic.to_owned();
         let run = move |client: &Plain| {
             discard_events(client);
-            survey(client, &topic, unix_ms).map_err(Error::kafka("check the partitions"))
+            let logs = survey(client, &topic, unix_ms);
+            fail::fail_point!("partitions-surveyed");
+            logs.map_err(Error::kafka("check the partitions"))
         };
         self.client.run(run).await
     }

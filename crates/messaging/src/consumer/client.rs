@@ -1,12 +1,14 @@
 //! The librdkafka client of one group member: its settings, its errors, and its requests.
 
 use std::{
+    future::pending,
     sync::{Arc, MutexGuard, OnceLock},
     time::Duration,
 };
 
 use rdkafka::{
     Offset, TopicPartitionList,
+    config::RDKafkaLogLevel,
     consumer::{CommitMode, Consumer as _, StreamConsumer},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
 };
@@ -91,7 +93,13 @@ impl Client {
             .set("topic.metadata.refresh.interval.ms", "1000")
             .set("metadata.max.age.ms", "900000")
             .set("statistics.interval.ms", "5000");
-        let inner = kafka.with_overrides(config).create_with_context(MemberContext::new(name));
+        let mut config = kafka.with_overrides(config);
+
+        // `FetchedIds` reads this debug context, which has about one line per partition and metadata refresh.
+        let debug = config.get("debug").map_or("metadata".to_owned(), |others| format!("metadata,{others}"));
+        config.set("debug", debug).set_log_level(RDKafkaLogLevel::Debug);
+
+        let inner = config.create_with_context(MemberContext::new(name));
         let inner: StreamConsumer<_> = inner.map_err(Error::kafka("failed to create a consumer"))?;
         login.apply(inner.client());
         let topics: Vec<&str> = options.topics.iter().map(String::as_str).collect();
@@ -107,13 +115,14 @@ impl Client {
     }
 
     /// Keeps the client's password or token up to date. Completes when the member must be replaced, because its
-    /// certificates have changed.
+    /// certificates have changed or one of its topics was recreated.
     pub(super) fn until_outdated(&self) -> impl Future<Output = ()> + use<> {
         let (inner, kafka, login) = (Arc::clone(&self.inner), self.kafka.clone(), self.login.clone());
         async move {
             let mut certificates = login.clone();
             tokio::select! {
                 () = certificates.until_new_certificates(&kafka) => {}
+                () = inner.context().fetched_ids.outdated.cancelled() => {}
                 never = login.follow(inner.client()) => match never {},
             }
         }
@@ -227,6 +236,10 @@ impl Client {
     /// The offset after each partition's last received record or transaction marker. [`Self::reassign`] resets it.
     /// A closed partition stands at the record that waits.
     pub(super) fn positions(&self) -> Offsets {
+        // librdkafka's positions include the records that `receive` has withheld.
+        if self.context().fetched_ids.outdated.is_cancelled() {
+            return Offsets::default();
+        }
         let list = self.inner.position().unwrap_or_default();
         let elements = list.elements();
         let known = elements.iter().filter_map(|element| match element.offset() {
@@ -243,11 +256,13 @@ impl Client {
         native::fetched_log_start(self.inner.client(), topic, partition)
     }
 
+    /// Never completes once a topic was recreated. [`Self::until_outdated`] completes instead.
     pub(super) async fn receive(&self) -> Result<Option<Received>, Error> {
         self.probe_coordinator_during_slow_join();
 
         let context = self.inner.context();
         match self.inner.recv().await {
+            _ if context.fetched_ids.outdated.is_cancelled() => pending().await,
             Ok(message) => {
                 if let Some(error) = context.lasting_error().as_mut() {
                     error.has_record_since = true;

@@ -19,7 +19,7 @@ use rdkafka::{
 };
 use telemetry::{catalogue, metrics};
 
-use super::{gate::Closed, tracking::ExpectedOffsets};
+use super::{gate::Closed, topic_ids::FetchedIds, tracking::ExpectedOffsets};
 use crate::{TopicPartition, client_log, native};
 
 static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
@@ -43,6 +43,7 @@ pub(super) struct MemberContext {
     pub(super) has_revocation: AtomicBool,
     /// Whether the caller positions the partitions and reports their lag.
     pub(super) is_manual: AtomicBool,
+    pub(super) fetched_ids: FetchedIds,
     lasting_error: Mutex<Option<LastingError>>,
     /// Since when the statistics have shown that the member waits for a JoinGroup response.
     joining_since: Mutex<Option<Instant>>,
@@ -77,6 +78,7 @@ impl MemberContext {
             rebalances: AtomicUsize::new(0),
             has_revocation: AtomicBool::new(false),
             is_manual: AtomicBool::new(false),
+            fetched_ids: FetchedIds::default(),
             lasting_error: Mutex::default(),
             joining_since: Mutex::default(),
             member,
@@ -156,6 +158,7 @@ impl Drop for MemberContext {
 
 impl ClientContext for MemberContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        self.fetched_ids.read_log(message);
         client_log::line(level, facility, message);
     }
 

@@ -32,7 +32,7 @@ impl ManualMember {
         self.client.replace(shutdown).await.map(Self::of)
     }
 
-    /// Keeps the password up to date. Completes when new certificates require [`Self::replace`].
+    /// Keeps the password up to date. Completes when new certificates or a recreated topic require [`Self::replace`].
     pub fn until_outdated(&self) -> impl Future<Output = ()> + use<> {
         self.client.until_outdated()
     }
@@ -49,7 +49,8 @@ impl ManualMember {
         self.client.lasting_error()
     }
 
-    /// Returns the next record, or `None` after a transient error. It is cancellation safe.
+    /// Returns the next record, or `None` after a transient error. It is cancellation safe. It stays pending instead of
+    /// returning a record of a recreated topic, so the caller must also await [`Self::until_outdated`].
     pub async fn receive(&self) -> Result<Option<Received>, Error> {
         self.client.receive().await
     }

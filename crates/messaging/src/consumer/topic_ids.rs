@@ -1,7 +1,14 @@
 //! Notices that one of a member's topics was deleted and created again. librdkafka does not report that. It keeps its
 //! offset, and skips the new topic's records before it.
+//!
+//! [`FetchedIds`] stops a member before its first record of the new topic. [`TopicIds`] queries the ids that a consumer
+//! stores. That query also finds the change, a little later, on a broker whose Fetch requests name a topic.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use rdkafka::{
     consumer::Consumer as _,
@@ -11,6 +18,7 @@ use rdkafka::{
     },
 };
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::options::ConsumerOptions;
 use crate::{
@@ -25,6 +33,39 @@ use crate::{
 const FRESH_FOR: Duration = Duration::from_millis(500);
 /// The time between checks while they fail, so that one silent broker does not stop the other partitions.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How librdkafka prints a missing id.
+const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
+
+/// The ids with which a member fetches. Only librdkafka's debug log has them, in the context `metadata`.
+///
+/// Since Kafka 3.1, a Fetch request has the topic's id instead of its name. librdkafka logs a new id before it uses it,
+/// and log lines share one queue with the records. The line therefore precedes every record of the new topic.
+#[derive(Default)]
+pub(super) struct FetchedIds {
+    first_ids: Mutex<BTreeMap<String, String>>,
+    /// Cancelled when a topic gets a second id.
+    pub(super) outdated: CancellationToken,
+}
+
+impl FetchedIds {
+    pub(super) fn read_log(&self, line: &str) {
+        let Some((topic, id)) = new_id_in(line) else { return };
+        let mut first_ids = self.first_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        if first_ids.entry(topic.to_owned()).or_insert_with(|| id.to_owned()) != id {
+            tracing::warn!(topic, "the topic was recreated; joining the group again");
+            self.outdated.cancel();
+        }
+    }
+}
+
+/// Parses `Topic NAME changed id from OLD to NEW`.
+fn new_id_in(line: &str) -> Option<(&str, &str)> {
+    let (subject, ids) = line.split_once(" changed id from ")?;
+    let topic = subject.rsplit(' ').next()?;
+    let id = ids.rsplit(' ').next()?;
+    (id != NO_ID).then_some((topic, id))
+}
 
 /// The ids of the topics that one librdkafka client has read.
 #[derive(Default)]

@@ -12,6 +12,7 @@ mod partitioner;
 mod pool;
 mod producer;
 mod reader;
+mod recreated_topic;
 mod sasl;
 mod silent_connections;
 mod topics;

@@ -47,7 +47,7 @@ async fn consumer_and_group_replace_silent_connections() {
     consumed.unwrap();
 }
 
-async fn await_partitions(member: &ManualMember) {
+pub(crate) async fn await_partitions(member: &ManualMember) {
     while member.rebalances() == 0 {
         let _idle = timeout(Duration::from_millis(100), member.receive()).await;
     }
