@@ -1,7 +1,7 @@
 """Tests that the receiver checks its position, and that it works in unusual installations."""
 
 import os
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import urlparse
@@ -26,10 +26,10 @@ def events(first: int, last: int) -> list[str]:
     return [f"a{number}" for number in range(first, last + 1)]
 
 
-def consume_ten(app: Application) -> Process:
+def consume_ten(app: Application, **environment: str) -> Process:
     app.serve(lambda request: 422 if request.body == b"x1" else app.apply(request))
     app.send(*events(1, 10))
-    receiver = app.start_receiver()
+    receiver = app.start(app.receiver(), **environment)
     app.await_offsets(10)
     return receiver
 
@@ -37,6 +37,12 @@ def consume_ten(app: Application) -> Process:
 def delete_before(app: Application, offset: int) -> None:
     for result in app.admin.delete_records([TopicPartition(app.name, 0, offset)]).values():
         result.result()
+
+
+def configure_topic(app: Application, name: str, value: str) -> None:
+    entry = ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+    topic = ConfigResource(ResourceType.TOPIC, app.name, incremental_configs=[entry])
+    app.admin.incremental_alter_configs([topic])[topic].result()
 
 
 @pytest.mark.parametrize("state", ["stopped", "paused"])
@@ -65,18 +71,29 @@ def test_expired_records_are_a_gap_until_it_is_accepted(app: Application, state:
     app.doctor()
 
 
-def test_recreated_topic_is_read_from_its_start_behind_the_waiting_events(app: Application) -> None:
-    receiver = consume_ten(app)
+@pytest.mark.parametrize("state", ["frozen", "between_surveys"])
+def test_recreated_topic_is_read_from_its_start_behind_the_waiting_events(app: Application, state: str) -> None:
+    # With these, a paused member misses the deletion, and fetches from the new topic before a survey has shown it.
+    late_news = {
+        "FAILPOINTS": "partitions-surveyed=sleep(3000)",
+        "BREW__KAFKA__CLIENT__TOPIC_METADATA_REFRESH_INTERVAL_MS": "600000",
+    }
+    receiver = consume_ten(app) if state == "frozen" else consume_ten(app, **late_news)
     app.send("x1", "x2")
     app.await_offsets(12)
 
-    receiver.freeze()
+    if state == "frozen":
+        receiver.freeze()
+    else:
+        app.run("brewctl inbox pause")
+        until("the pause", lambda: metric(receiver, "brew_consumer_paused"))
     app.admin.delete_topics([app.name])[app.name].result()
     until("the deletion", lambda: app.name not in app.admin.list_topics(timeout=5).topics)
     app.admin.create_topics([NewTopic(app.name, 6)])[app.name].result()
     app.producer = Producer({"bootstrap.servers": app.environment["KAFKA_BROKERS"], "enable.idempotence": True})
     app.send("x3", *events(11, 30))
     receiver.thaw()
+    app.sql("update inbox_consumers set is_paused = false")
     app.await_applied(30)
     assert "recreated" in app.doctor(status=1)
 
@@ -117,6 +134,36 @@ def test_start_time_also_holds_after_a_restore(app: Application) -> None:
     assert [request.body for request in app.requests] == [b"a2", b"a2"]
 
 
+@pytest.mark.parametrize(
+    ("days", "retention_bytes", "is_gap"), [(90, "-1", True), (1, "1000000000", True), (1, "-1", False)]
+)
+def test_start_time_is_a_gap_if_its_records_may_have_expired(
+    app: Application, days: int, retention_bytes: str, is_gap: bool
+) -> None:
+    configure_topic(app, "retention.ms", str(7 * 86_400_000))
+    configure_topic(app, "retention.bytes", retention_bytes)
+    app.serve(app.apply)
+    app.send(*events(1, 3))
+    app.send("b1", partition=1)
+    delete_before(app, 2)
+
+    start = (datetime.now(UTC) - timedelta(days=days)).strftime("%Y-%m-%dT%H:%M:%SZ")
+    receiver = app.start(f"{app.receiver()} --start-from {start}")
+    app.await_offsets(4)
+    assert sorted(app.applied()) == ["a3", "b1"]
+    if is_gap:
+        [gap] = app.status()["gaps"]
+        assert gap.startswith(f"{app.name}/0: Kafka has deleted any records from the start time {start} until 20")
+        assert gap in app.doctor(status=1)
+
+        app.run("brewctl inbox accept-gap --why test")
+        receiver.stop()
+        receiver.start()
+        app.send("a4")
+        app.await_offsets(5)
+    assert app.status()["gaps"] == []
+
+
 def test_pruning_respects_the_consumers_other_topics(app: Application) -> None:
     archive = f"{app.name}.archive"
     app.admin.create_topics([NewTopic(archive, 1, config={"retention.ms": "-1"})])[archive].result()
@@ -133,9 +180,7 @@ def test_pruning_respects_the_consumers_other_topics(app: Application) -> None:
 
 def test_inbox_that_cannot_be_pruned_is_reported(app: Application) -> None:
     def set_retention(days: int) -> None:
-        entry = ConfigEntry("retention.ms", str(days * 86_400_000), incremental_operation=AlterConfigOpType.SET)
-        topic = ConfigResource(ResourceType.TOPIC, app.name, incremental_configs=[entry])
-        app.admin.incremental_alter_configs([topic])[topic].result()
+        configure_topic(app, "retention.ms", str(days * 86_400_000))
 
     app.serve(app.apply)
     app.send("a1")

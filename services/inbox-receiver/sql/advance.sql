@@ -18,6 +18,7 @@ select (:incarnation) as incarnation,
                                           limit 1) is null end)
        and not exists (select from unnest($8) as event (event_id) where not (:is_applied)) as is_intact,
        exists (select from inbox_consumers where consumer = $1 and is_paused) as is_paused,
+       exists (select from inbox_stop_reason($1)) as must_stop,
        array(select wanted from generate_series(0, 3) wanted
               where (select min(next_attempt_at) from inbox_waiting where (consumer, priority) = ($1, wanted)) <= now())
            as due_priorities

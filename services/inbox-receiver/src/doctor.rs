@@ -5,6 +5,7 @@ use std::{fmt::Display, time::Duration};
 use anyhow::{bail, ensure};
 use inbox::{
     Schema, Session, TOPIC_RETENTION_FIX,
+    changes::stop_reason,
     status::{ConsumerStatus, consumer_status},
 };
 use messaging::{
@@ -17,11 +18,12 @@ use outbox::{
     drift::{Part, drift},
 };
 use secrecy::ExposeSecret;
+use tokio::time::timeout;
 use tokio_postgres::{Client, types::Type};
 
 use crate::{
     collisions, endpoint::Endpoint, membership, monitor::is_group_ahead, report, retention,
-    settings::Settings,
+    settings::Settings, store,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -134,8 +136,15 @@ pub(crate) async fn connect_to_inbox(settings: &Settings) -> anyhow::Result<Clie
     Ok(client)
 }
 
+/// Fails with the [`StopReason`](inbox::changes::StopReason) if a replay or a rename stops the consumer.
+pub(crate) async fn require_no_stop_reason(client: &Client, consumer: &str) -> anyhow::Result<()> {
+    let reason = timeout(store::TIMEOUT, stop_reason(Session::new(client, consumer))).await??;
+    reason.map_or(Ok(()), |reason| Err(reason.into()))
+}
+
 async fn check_inbox(settings: &Settings) -> anyhow::Result<Passed> {
     let client = connect_to_inbox(settings).await?;
+    require_no_stop_reason(&client, &settings.consumer).await?;
     if let Some(drift) =
         drift(&client).await?.iter().find(|drift| drift.part == Part::Inbox && !drift.is_harmless)
     {

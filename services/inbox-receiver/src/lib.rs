@@ -20,6 +20,7 @@ mod retention;
 mod rules;
 mod serve;
 mod settings;
+mod start_time;
 mod store;
 
 use std::{io::Write, time::Duration};
@@ -62,6 +63,7 @@ pub async fn main() -> anyhow::Result<()> {
     settings.validate()?;
 
     let telemetry = telemetry::init("inbox-receiver")?;
+    runtime::fault::arm_from_env()?;
     let shutdown = runtime::shutdown_within(true, Duration::from_millis(settings.drain_grace_ms))?;
     let result = serve::run(settings, shutdown).await;
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;

@@ -46,11 +46,11 @@ pub(crate) async fn run(
     settings: &Settings,
     group: &Group,
     health: &Health,
-    sample: watch::Sender<Sample>,
+    sample: &watch::Sender<Sample>,
 ) -> Infallible {
     let errors = Repeats::default();
     loop {
-        let Err(error) = sample_until_error(settings, group, health, &sample).await;
+        let Err(error) = sample_until_error(settings, group, health, sample).await;
         health.not_ready(HEALTH_PART, "cannot be read: run `inbox-receiver doctor`");
         let error = telemetry::chain(&error);
         if let Some(times) = errors.count(&error) {

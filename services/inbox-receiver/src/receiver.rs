@@ -22,7 +22,7 @@ use crate::{
     partitions::Partitions,
     report::Reporter,
     rules::{Delivery, Share},
-    store::{Finished, Job, Limited, Save},
+    store::{self, Finished, Job, Limited, Save},
 };
 
 const TICK: Duration = Duration::from_millis(50);
@@ -46,17 +46,17 @@ const FREEZE: Duration = Duration::from_secs(1);
 const LONG_FREEZE: Duration = Duration::from_secs(10);
 const RECORDS_PER_POLL: usize = 500;
 
-/// Receives until `shutdown`, or until a fatal error of librdkafka.
+/// Receives until `stop`, or until a fatal error of librdkafka. A replay or a rename makes it cancel `stop` itself.
 pub(crate) async fn run(
     clients: &Clients,
     options: &ConsumerOptions,
     reporter: &mut Reporter,
-    shutdown: &CancellationToken,
+    stop: &CancellationToken,
 ) -> Result<(), Error> {
     let mut next = Some(ManualMember::new(&membership::kafka_options(clients.settings), options)?);
     while let Some(member) = next {
-        Receiver::new(clients, &member, reporter).run(shutdown).await?;
-        next = member.replace(shutdown).await;
+        Receiver::new(clients, &member, reporter, stop).run().await?;
+        next = member.replace(stop).await;
     }
     Ok(())
 }
@@ -65,6 +65,7 @@ struct Receiver<'a> {
     clients: &'a Clients,
     member: &'a ManualMember,
     reporter: &'a mut Reporter,
+    stop: &'a CancellationToken,
     delivery: Delivery,
     partitions: Partitions<'a>,
 
@@ -83,6 +84,7 @@ struct Receiver<'a> {
     permit: Option<Permit>,
     was_last_job_a_save: bool,
     is_stopping: bool,
+    has_stop_reason: bool,
 }
 
 /// One or more freezes that no survey has followed yet.
@@ -101,12 +103,18 @@ struct Permit {
 }
 
 impl<'a> Receiver<'a> {
-    fn new(clients: &'a Clients, member: &'a ManualMember, reporter: &'a mut Reporter) -> Self {
+    fn new(
+        clients: &'a Clients,
+        member: &'a ManualMember,
+        reporter: &'a mut Reporter,
+        stop: &'a CancellationToken,
+    ) -> Self {
         let now = Instant::now();
         Self {
             clients,
             member,
             reporter,
+            stop,
             delivery: Delivery::new(clients.settings.policy()),
             partitions: Partitions::new(member),
             running: FuturesUnordered::new(),
@@ -122,11 +130,12 @@ impl<'a> Receiver<'a> {
             permit: None,
             was_last_job_a_save: false,
             is_stopping: false,
+            has_stop_reason: false,
         }
     }
 
-    /// Returns at shutdown, or when the member must be replaced. Requests in flight finish first.
-    async fn run(mut self, shutdown: &CancellationToken) -> Result<(), Error> {
+    /// Returns at `stop`, or when the member must be replaced. Requests in flight finish first.
+    async fn run(mut self) -> Result<(), Error> {
         let mut outdated = pin!(self.member.until_outdated());
         let mut timer = pin!(sleep(Duration::ZERO));
         while !self.has_stopped() {
@@ -149,18 +158,29 @@ impl<'a> Receiver<'a> {
                 () = &mut outdated, if !self.is_stopping => self.is_stopping = true,
                 () = &mut timer => {}
             }
-            self.is_stopping |= shutdown.is_cancelled()
+            self.is_stopping |= self.stop.is_cancelled()
                 || self.partitions.needs_new_member
                 || self.member.is_denial_check_due();
         }
 
         self.follow_freeze(Instant::now());
         if self.permit.is_some() && self.freeze.is_none() {
+            // A late commit would overtake the replayed events of its key. A replay refuses a key with a waiting event.
+            if self.has_stop_reason {
+                self.delivery.store_uncertain();
+            }
             let save = self.save_job();
             let done = self.clients.run_job(save).await;
             self.finish(done);
         }
         Ok(())
+    }
+
+    fn stop_for_change(&mut self) {
+        if !std::mem::replace(&mut self.has_stop_reason, true) {
+            tracing::info!("leaving the group for a replay or a rename, once the requests have ended");
+            self.stop.cancel();
+        }
     }
 
     fn has_stopped(&self) -> bool {
@@ -281,7 +301,7 @@ impl<'a> Receiver<'a> {
         self.permit.as_ref()?;
 
         let startable = self.partitions.startable();
-        if !startable.is_empty() {
+        if !startable.is_empty() && !self.is_stopping {
             return Some(Job::Start(startable));
         }
         if !self.delivery.slots.has_free() && now < self.job_ended_at + LINGER {
@@ -341,7 +361,10 @@ impl<'a> Receiver<'a> {
                 }
                 self.next_save = now + RECONNECT_WAIT;
                 self.partitions.deactivate_all(&mut self.delivery);
-                self.reporter.database_failed(&error);
+                match error {
+                    store::Error::Stopped => self.stop_for_change(),
+                    error => self.reporter.database_failed(&error),
+                }
             }
         }
     }
@@ -378,6 +401,9 @@ impl<'a> Receiver<'a> {
                     self.partitions.review_gates(stored, &mut self.delivery);
                 }
                 self.reporter.saved(now);
+                if saved.must_stop {
+                    self.stop_for_change();
+                }
             }
         }
     }

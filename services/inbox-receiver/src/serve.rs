@@ -3,8 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use brew_outbox::Consumer;
+use inbox::changes::StopReason;
 use messaging::group::Group;
 use runtime::{Health, Supervisor, poll_readiness, return_freed_memory, serve_admin};
+use telemetry::Repeats;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +17,7 @@ use crate::{
 
 const START_RETRY_WAIT: Duration = Duration::from_secs(2);
 const START: &str = "start";
+const NOT_PREPARED: &str = "waiting for the inbox and the topics: run `inbox-receiver doctor`";
 
 pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
     let Settings { consumer: name, kafka, .. } = settings;
@@ -54,42 +57,62 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
 
     let consumer = Consumer::new(name, &db, kafka, &Vec::from_iter(topics.iter().map(String::as_str)));
     tasks.spawn("receiver", async move {
-        let start = await_start(settings, &consumer, &health, &inbox_is_current);
-        if shutdown.run_until_cancelled(start).await.is_none() {
-            return Ok(());
-        }
-        let receive = async {
-            let admission = membership::await_admission(settings, &monitored, &health);
-            if shutdown.run_until_cancelled(admission).await.is_none() {
+        // Each replay or rename ends one iteration.
+        loop {
+            let start = await_start(settings, &consumer, &health, &inbox_is_current);
+            if shutdown.run_until_cancelled(start).await.is_none() {
                 return Ok(());
             }
-            tracing::info!(consumer = settings.consumer, topics = ?consumer.options.topics, "receiving");
-            receiver::run(&clients, &consumer.options, &mut reporter, &shutdown).await
-        };
-        tokio::select! {
-            result = receive => result,
-            never = monitor::run(settings, &monitored, &health, sample) => match never {},
-            never = collisions::log(settings) => match never {},
+
+            let stop = shutdown.child_token();
+            let receive = async {
+                let admission = membership::await_admission(settings, &monitored, &health);
+                if stop.run_until_cancelled(admission).await.is_none() {
+                    return Ok(());
+                }
+                tracing::info!(consumer = settings.consumer, topics = ?consumer.options.topics, "receiving");
+                receiver::run(&clients, &consumer.options, &mut reporter, &stop).await
+            };
+            let received = tokio::select! {
+                result = receive => result,
+                never = monitor::run(settings, &monitored, &health, &sample) => match never {},
+                never = collisions::log(settings) => match never {},
+            };
+            if received.is_err() || shutdown.is_cancelled() {
+                return received;
+            }
         }
     });
     Ok(tasks.run(Duration::from_millis(settings.drain_grace_ms)).await?)
 }
 
-/// Waits for the inbox and the topics, and creates the dead letter topics.
+/// Waits for the inbox, for the end of a replay or a rename, and for the topics. Creates the dead letter topics.
 async fn await_start(settings: &Settings, consumer: &Consumer, health: &Health, inbox_is_current: &Notify) {
-    health.not_ready(START, "waiting for the inbox and the topics: run `inbox-receiver doctor`");
+    let warnings = Repeats::default();
+    health.not_ready(START, NOT_PREPARED);
     loop {
         let prepare = async {
-            doctor::connect_to_inbox(settings).await?;
+            let client = doctor::connect_to_inbox(settings).await?;
+            doctor::require_no_stop_reason(&client, &settings.consumer).await?;
+            drop(client);
             inbox_is_current.notify_one();
             anyhow::Ok(consumer.prepare_topics().await?)
         };
         let Err(error) = prepare.await else { break };
-        if let Some(problem) = error.downcast_ref::<doctor::Problem>() {
-            health.not_ready(START, format!("waiting for the inbox: {}", problem.fix));
+
+        health.not_ready(START, describe_wait(&error));
+        let error = format!("{error:#}");
+        if warnings.count(&error).is_some() {
+            tracing::warn!("cannot start yet: {error}");
         }
-        tracing::warn!("cannot start yet: {error:#}");
         tokio::time::sleep(START_RETRY_WAIT).await;
     }
     health.ready(START);
+}
+
+fn describe_wait(error: &anyhow::Error) -> String {
+    if let Some(problem) = error.downcast_ref::<doctor::Problem>() {
+        return format!("waiting for the inbox: {}", problem.fix);
+    }
+    error.downcast_ref::<StopReason>().map_or(NOT_PREPARED.to_owned(), StopReason::to_string)
 }

@@ -156,6 +156,11 @@ impl KeyQueues {
         Some(self.last_id)
     }
 
+    /// The key queues whose first event has had a request that may still commit.
+    pub(super) fn uncertain(&self) -> impl Iterator<Item = QueueId> {
+        self.by_id.iter().filter(|(_, queue)| queue.run.history.may_commit).map(|(id, _)| *id)
+    }
+
     fn loaded_runs(&self) -> impl Iterator<Item = &Run> {
         self.by_id.values().filter(|queue| queue.first().row.is_some()).map(|queue| &queue.run)
     }

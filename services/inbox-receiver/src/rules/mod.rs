@@ -336,6 +336,14 @@ impl Delivery {
         self.pending.to_store.insert(ticket.queue, schedule);
     }
 
+    /// Adds each event whose request may still commit to the next changes. Only [`Self::take_changes`] may follow.
+    pub(crate) fn store_uncertain(&mut self) {
+        let schedule = Schedule::After { delay: Duration::ZERO, priority: Priority::TimedOut };
+        for id in self.queues.uncertain() {
+            self.pending.to_store.entry(id).or_insert(schedule);
+        }
+    }
+
     /// Whether events are waiting for the next transaction.
     pub(crate) fn has_urgent_changes(&self) -> bool {
         self.pending.has_finished_run || self.queues.is_full() && !self.pending.to_store.is_empty()

@@ -9,6 +9,7 @@ use messaging::{
     TopicPartition,
     group::{GroupOffset, PartitionLog},
 };
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Kafka's state of every partition of the consumer's topics.
 pub(crate) struct Survey {
@@ -43,6 +44,12 @@ pub(crate) struct Start {
 pub(crate) enum Gap {
     #[error("{}", inbox::gaps::describe_gap(*start..*end))]
     Deleted { start: i64, end: i64 },
+    #[error(
+        "Kafka has deleted any records from the start time {} until {}",
+        rfc3339(*since),
+        rfc3339(*until)
+    )]
+    Expired { since: SystemTime, until: SystemTime },
     #[error("the topic was recreated, and the old one had been read up to offset {0}")]
     Recreated(i64),
     #[error("the log went back to offset {0}, so Kafka has lost records")]
@@ -52,12 +59,22 @@ pub(crate) enum Gap {
 impl Gap {
     /// Whether new records reuse the offsets of old ones.
     pub(crate) fn starts_generation(self) -> bool {
-        !matches!(self, Self::Deleted { .. })
+        matches!(self, Self::Recreated(_) | Self::Truncated(_))
     }
 }
 
-/// `truncated_at` is an offset from which Kafka may have replaced records that were already read.
-pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_at: Option<i64>) -> Start {
+fn rfc3339(time: SystemTime) -> String {
+    OffsetDateTime::from(time).format(&Rfc3339).unwrap_or_default()
+}
+
+/// `truncated_at` is an offset from which Kafka may have replaced records that were already read. `expired` is the gap
+/// of a consumer that starts at `log.at_time`.
+pub(crate) fn start(
+    stored: Option<StoredOffset>,
+    log: &PartitionLog,
+    truncated_at: Option<i64>,
+    expired: Option<Gap>,
+) -> Start {
     let at = |offset: i64, gap| Start { offset: offset.max(log.start), gap };
     let recreated =
         stored.filter(|stored| stored.is_of_older_topic(log)).map(|stored| Gap::Recreated(stored.offset));
@@ -78,7 +95,7 @@ pub(crate) fn start(stored: Option<StoredOffset>, log: &PartitionLog, truncated_
             offset.min(committed),
             (offset < log.start).then_some(Gap::Deleted { start: offset, end: log.start }),
         ),
-        None => at(log.at_time.min(committed), None),
+        None => at(log.at_time.min(committed), expired),
     }
 }
 
@@ -94,9 +111,12 @@ mod tests {
     fn start_depends_on_the_database_the_group_and_the_log() {
         let stored = |offset, topic_id| Some(StoredOffset { offset, topic_id, generation: UNIX_EPOCH });
         let deleted = Some(Gap::Deleted { start: 5, end: 10 });
+        let expired = Some(Gap::Expired { since: UNIX_EPOCH, until: UNIX_EPOCH });
         for (case, stored, committed, offset, gap) in [
-            ("a new consumer", None, Missing, 30, None),
-            ("a restore without offsets", None, Tracked(40), 30, None),
+            ("a new consumer", None, Missing, 30, expired),
+            ("another client's group", None, Reset(45), 45, None),
+            ("a restore without offsets", None, Tracked(40), 30, expired),
+            ("a replay from before the start time", stored(12, Some(1)), Tracked(12), 12, None),
             ("a restore", stored(15, Some(1)), Tracked(40), 15, None),
             ("expired offsets", stored(20, None), Missing, 20, None),
             ("a late commit", stored(10, Some(1)), Tracked(5), 10, None),
@@ -106,7 +126,7 @@ mod tests {
         ] {
             let log =
                 PartitionLog { topic_id: Some(1), partitions: 1, start: 10, end: 50, at_time: 30, committed };
-            assert_eq!(start(stored, &log, None), Start { offset, gap }, "{case}");
+            assert_eq!(start(stored, &log, None, expired), Start { offset, gap }, "{case}");
         }
     }
 
@@ -115,7 +135,7 @@ mod tests {
         let log =
             PartitionLog { topic_id: None, partitions: 1, start: 0, end: 50, at_time: 0, committed: Missing };
         let stored = |offset| StoredOffset { offset, topic_id: None, generation: UNIX_EPOCH };
-        let start_from = |offset| start(Some(stored(offset)), &log, Some(40)).offset;
+        let start_from = |offset| start(Some(stored(offset)), &log, Some(40), None).offset;
         assert_eq!([start_from(10), start_from(45)], [10, 40]);
     }
 }

@@ -30,6 +30,11 @@ pub(crate) enum Error {
     NewIncarnation,
     #[error("the database has lost applied events or offsets")]
     Behind,
+    /// The job has stored nothing.
+    #[error("a replay or a rename has stopped the consumer")]
+    Stopped,
+    #[error(transparent)]
+    Kafka(#[from] messaging::Error),
 }
 
 /// Replaces the placeholders in one of the files in `sql/`.

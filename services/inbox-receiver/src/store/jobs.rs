@@ -59,6 +59,8 @@ pub(crate) struct Saved {
     pub(crate) due: Vec<Run>,
     pub(crate) limited: Limited,
     pub(crate) is_paused: bool,
+    /// Whether the consumer has a [stop reason](inbox::changes::StopReason).
+    pub(crate) must_stop: bool,
 }
 
 #[derive(PartialEq, Eq)]

@@ -6,10 +6,15 @@ mod jobs;
 mod usage;
 mod waiting;
 
-use std::{sync::LazyLock, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+    time::Duration,
+};
 
 use inbox::{
     Parameters,
+    changes::stop_reason,
     waiting::{delete, promote, reconcile},
 };
 use messaging::TopicPartition;
@@ -23,6 +28,7 @@ use crate::{
         position::{self, Gap, Start, StoredOffset, StoredOffsets},
     },
     settings::Settings,
+    start_time,
 };
 use connection::{Connection, column};
 pub(crate) use connection::{Error, expand};
@@ -34,9 +40,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 static CHECK: LazyLock<String> = LazyLock::new(|| expand(include_str!("../../sql/check.sql")));
 static ADVANCE: LazyLock<String> = LazyLock::new(|| expand(include_str!("../../sql/advance.sql")));
 const REGISTER: &str = "
-    insert into inbox_consumers as c (consumer, topics) values ($1, $2)
+    insert into inbox_consumers as c (consumer, topics)
+    select $1, $2 where not exists (select from inbox_stop_reason($1))
         on conflict on constraint inbox_consumers_pkey
-        do update set topics = array(select distinct unnest(c.topics || $2) order by 1)";
+        do update set topics = array(select distinct unnest(c.topics || $2) order by 1)
+    returning consumer";
 const LOCK_OFFSET: &str = "
     select next_offset, topic_id, generation from inbox_offsets
      where (consumer, consumer_group, topic, partition) = ($1, $1, $2, $3) for update";
@@ -62,7 +70,9 @@ impl Store {
     /// Registers the consumer each time, because a restore can remove the registration.
     pub(crate) async fn open(settings: &'static Settings) -> Result<Self, Error> {
         let connection = Connection::open(settings).await?;
-        connection.session().query(REGISTER, &[(&settings.topics, Type::TEXT_ARRAY)]).await?;
+        if connection.session().query(REGISTER, &[(&settings.topics, Type::TEXT_ARRAY)]).await?.is_empty() {
+            return Err(Error::Stopped);
+        }
         Ok(Self { settings, connection, usage: Usage::default() })
     }
 
@@ -78,6 +88,7 @@ impl Store {
     async fn start(&mut self, partitions: Vec<NewPartition>) -> Result<Vec<Started>, Error> {
         self.usage = Usage::default();
         let session = self.connection.session();
+        let mut expired = self.expired_times(&partitions).await?;
         let mut started = Vec::new();
 
         self.connection.begin().await?;
@@ -87,8 +98,8 @@ impl Store {
             if rows.is_empty() && !session.query(IS_ADDED, place).await?.is_empty() {
                 log.at_time = log.start;
             }
-            let Start { offset, gap } =
-                position::start(rows.first().map(stored_offset).transpose()?, &log, truncated_at);
+            let stored = rows.first().map(stored_offset).transpose()?;
+            let Start { offset, gap } = position::start(stored, &log, truncated_at, expired.remove(&*name));
             let rows = session
                 .query(
                     include_str!("../../sql/start.sql"),
@@ -105,8 +116,27 @@ impl Store {
             self.record_gap(&name, gap).await?;
             started.push(Started { name, offset, generation: rows[0].try_get("generation")? });
         }
+
+        // A rename leaves no rows under the old name, so the partitions would look new.
+        if stop_reason(session).await?.is_some() {
+            return Err(Error::Stopped);
+        }
         self.connection.commit().await?;
         Ok(started)
+    }
+
+    /// Queries Kafka only for the topics in which `start_from` applies to a partition that has lost records.
+    async fn expired_times(
+        &self,
+        partitions: &[NewPartition],
+    ) -> Result<BTreeMap<TopicPartition, Gap>, Error> {
+        let Some(since_ms) = self.settings.start_from else { return Ok(BTreeMap::new()) };
+        let stored = self.all_offsets().await?;
+
+        let suspects =
+            partitions.iter().filter(|new| new.log.may_have_expired() && !stored.contains_key(&*new.name));
+        let topics = BTreeSet::from_iter(suspects.map(|new| new.name.topic.clone()));
+        Ok(start_time::find_gaps(self.settings, topics, since_ms).await?)
     }
 
     async fn record_gap(&self, name: &Partition, gap: Option<Gap>) -> Result<(), Error> {
@@ -144,7 +174,7 @@ impl Store {
             .query(
                 &CHECK,
                 &[
-                    (&column(&events, |event| event.id), Type::UUID_ARRAY),
+                    (&column(&events, |event| event.id_to_check()), Type::UUID_ARRAY),
                     (&column(&events, |event| &event.record.topic), Type::TEXT_ARRAY),
                     (&column(&events, |event| event.record.partition), Type::INT4_ARRAY),
                     (&column(&events, |event| event.generation), Type::TIMESTAMPTZ_ARRAY),
@@ -197,7 +227,8 @@ impl Store {
         let limited = self.usage.update(session, &save, &self.settings.waiting).await?;
         let all_offsets = if save.has_closed_gate { Some(self.all_offsets().await?) } else { None };
         let is_paused = state.try_get("is_paused")?;
-        Ok(Saved { offsets: save.changes.offsets, all_offsets, due, limited, is_paused })
+        let must_stop = state.try_get("must_stop")?;
+        Ok(Saved { offsets: save.changes.offsets, all_offsets, due, limited, is_paused, must_stop })
     }
 
     async fn all_offsets(&self) -> Result<StoredOffsets, Error> {
@@ -230,7 +261,10 @@ impl Store {
 
         let state = rows.remove(0);
         self.connection.check_incarnation(&state)?;
-        if state.try_get("is_intact")? { Ok(state) } else { Err(Error::Behind) }
+        if state.try_get("is_intact")? {
+            return Ok(state);
+        }
+        Err(if state.try_get("must_stop")? { Error::Stopped } else { Error::Behind })
     }
 }
 
