@@ -26,25 +26,32 @@ def read_acls() -> dict[str, list[AclBinding]]:
     acls = {}
     for user in yaml.safe_load_all(USERS_FILE.read_text()):
         name, rules = user["metadata"]["name"], user["spec"]["authorization"]["acls"]
-        acls[name] = [_binding(name, rule, operation) for rule in rules for operation in rule["operations"]]
+        acls[name] = [
+            AclBinding(*acl_fields(name, rule, operation)) for rule in rules for operation in rule["operations"]
+        ]
     return acls
 
 
 def create_users(admin: AdminClient, passwords: dict[str, str]) -> None:
     """Creates each login after its ACLs, so a broker that accepts the login also knows the ACLs."""
-    scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
     for name, acls in read_acls().items():
         for created in admin.create_acls(acls).values():
             created.result()
-        login = UserScramCredentialUpsertion(name, scram, passwords[name].encode())
-        admin.alter_user_scram_credentials([login])[name].result()
+        create_login(admin, name, passwords[name])
 
 
-def _binding(user: str, rule: dict[str, Any], operation: str) -> AclBinding:
+def create_login(admin: AdminClient, name: str, password: str) -> None:
+    scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
+    login = UserScramCredentialUpsertion(name, scram, password.encode())
+    admin.alter_user_scram_credentials([login])[name].result()
+
+
+def acl_fields(user: str, rule: dict[str, Any], operation: str) -> tuple[Any, ...]:
+    """Turns a rule of users.yaml into the arguments of `AclBinding` or `AclBindingFilter`."""
     resource = rule["resource"]
     if resource["type"] == "cluster":
         resource = {"type": "broker", "name": "kafka-cluster"}
-    return AclBinding(
+    return (
         ResourceType[_constant_name(resource["type"])],
         resource["name"],
         PATTERN_TYPES[resource.get("patternType", "literal")],

@@ -9,33 +9,25 @@ import re
 import signal
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import groupby
 from pathlib import Path
-from threading import Event, Lock, Thread
+from threading import Thread
 from time import monotonic
 from typing import Any
 
-import psycopg
 import pytest
 from confluent_kafka import Consumer, KafkaError, TopicPartition
-from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package lacks __all__.
-    AclBinding,
-    AclOperation,
-    AclPermissionType,
-    ResourcePatternType,
-    ResourceType,
-)
-from test_procedures import INSTALL, ROLES, Site, hosted_site
+from production import Deployment, Right, Session, repeating
+from test_procedures import hosted_site
 
 from harness.credentials import Credentials
-from harness.installation import PROGRAMS, until
+from harness.installation import until
 from harness.kafka_cluster import KafkaCluster
 from harness.markdown import steps
 from harness.network import HOST, free_port
-from harness.processes import Command, Process, Supervisor
+from harness.processes import Process, Supervisor
 
 TOPIC = "brew.orders.v1"
 # Each of these Kafka users may read the topic, as the group of its own name.
@@ -51,103 +43,6 @@ SECONDS_PER_EVENT = 0.01
 History = dict[str, list[int]]
 # When each key's event of each number was first committed, or first took effect.
 Times = dict[tuple[str, int], float]
-
-
-class Deployment(ExitStack):
-    """Runs each program with its own logins. The site's terminal has the operator's."""
-
-    def __init__(self, site: Site, kafka: KafkaCluster) -> None:
-        super().__init__()
-        self.site = site
-        self.kafka = kafka
-        self.supervisor = self.enter_context(closing(Supervisor(site.terminal.logs)))
-
-        site.create_roles(ROLES)
-        site.run(INSTALL.partition("brewctl topics")[0])
-        self.export_kafka_login("brew-topics")
-        site.run(f"brewctl topics --topic {TOPIC} --consumer {RUNNING} --consumer {NEW}")
-        self.export_kafka_login("brew-operator")
-        site.run('export DATABASE_URL="$OPERATOR_URL"')
-
-        # The operator of users.yaml lacks this right, because Strimzi adds the shop's partitions.
-        rule = (ResourceType.TOPIC, TOPIC, ResourcePatternType.LITERAL, "User:brew-operator", "*")
-        alter = AclBinding(*rule, AclOperation.ALTER, AclPermissionType.ALLOW)
-        self.admin = kafka.brokers[0].admin()
-        self.admin.create_acls([alter])[alter].result()
-
-    def kafka_settings(self, user: str) -> dict[str, str]:
-        login = self.kafka.login(user)
-        settings = {f"BREW__KAFKA__CLIENT__{name.upper().replace('.', '_')}": login[name] for name in login}
-        # Without SSL_CERT_FILE, each new Kafka client would parse all of the system's certificates.
-        return settings | {"KAFKA_BROKERS": self.kafka.bootstrap, "SSL_CERT_FILE": login["ssl.ca.location"]}
-
-    def export_kafka_login(self, user: str) -> None:
-        self.site.run("\n".join(f"export {name}={text}" for name, text in self.kafka_settings(user).items()))
-
-    def url(self, secret: str, database: str) -> str:
-        return self.site.run(f"cat secrets/{secret}").replace("/app?", f"/{database}?")
-
-    def start(self, line: str, user: str, **settings: str) -> Process:
-        program, *arguments = line.split()
-        environment = self.kafka_settings(user) | {"BREW__ADMIN__ADDRESS": f"{HOST}:0"} | settings
-        name = f"{program}-{len(self.supervisor.processes)}"
-        return self.supervisor.start(name, Command([PROGRAMS / program, *arguments], environment))
-
-    def start_publisher(self, **settings: str) -> Process:
-        url = self.url("brew-publisher", "app")
-        return self.start("outbox-publisher", "outbox-publisher", DATABASE_URL=url, **settings)
-
-    def count_owners(self, group: str) -> int:
-        members = self.admin.describe_consumer_groups([group])[group].result().members
-        return sum(bool(member.assignment.topic_partitions) for member in members)
-
-    def count_pending(self) -> int:
-        return int(self.site.as_provider("select count(*) from brew.outbox where published_at is null")[0])
-
-    def stored_count(self) -> int:
-        return int(self.site.as_provider("select partitions from brew.outbox_topics")[0])
-
-    def back_up(self, database: str) -> None:
-        server = self.site.server.url.removesuffix("/postgres")
-        self.site.as_provider(f"create database {database}_backup owner admin", "postgres")
-        self.site.run(f"pg_dump -f dump.sql {server}/{database}")
-        self.site.run(f"psql -Xq -v ON_ERROR_STOP=1 -f dump.sql {server}/{database}_backup")
-
-    def restore(self, database: str) -> None:
-        """As after a provider's restore, Brew's programs keep running, and find the backup at the same address."""
-        self.site.as_provider(f"drop database {database} with (force)", "postgres")
-        self.site.as_provider(f"alter database {database}_backup rename to {database}", "postgres")
-
-
-@contextmanager
-def repeating(step: Callable[[], None], interval: float) -> Iterator[None]:
-    done = Event()
-
-    def repeat() -> None:
-        while not done.wait(interval):
-            step()
-
-    with ThreadPoolExecutor() as pool:
-        thread = pool.submit(repeat)
-        try:
-            yield
-        finally:
-            done.set()
-            thread.result()
-
-
-class Session:
-    """The application's connection. It is opened again after a restore."""
-
-    def __init__(self, deployment: Deployment, database: str) -> None:
-        self.url = deployment.url("app", database)
-        self.lock = Lock()
-        self.connection = psycopg.connect(self.url, autocommit=True)
-        deployment.callback(lambda: self.connection.close())
-
-    def reconnect(self) -> None:
-        self.connection.close()
-        self.connection = psycopg.connect(self.url, autocommit=True)
 
 
 class Writer(Session):
@@ -180,12 +75,7 @@ class Service(Session):
         self.applied_at: Times = {}
         self.port = free_port()
 
-        site = deployment.site
-        site.as_provider(f"create database {self.database} owner admin", "postgres")
-        site.as_provider(f"grant create on database {self.database} to brew_owner")
-        site.as_provider("grant create on schema public to app", self.database)
-        site.run(f"""brewctl migrate --url '{deployment.url("brew-owner", self.database)}' --inbox --no-outbox \
-                     --app-role app --receiver-role brew_receiver --operator-role brew_operator""")
+        deployment.create_database(self.database, "--no-outbox")
         super().__init__(deployment, self.database)
         self.connection.execute("create table effects (n bigserial, key text, number integer)")
         self._serve()
@@ -222,7 +112,7 @@ class Service(Session):
             f"inbox-receiver --consumer {self.consumer} --topic {TOPIC} --url http://{HOST}:{self.port} {options}",
             self.consumer,
             DATABASE_URL=self.deployment.url("brew-receiver", self.database),
-            BREW__HANDLER__TOKEN=self.deployment.site.run("cat secrets/handler-token"),
+            BREW__HANDLER__TOKEN=self.deployment.secret("handler-token"),
         )
 
     def history(self) -> History:
@@ -362,6 +252,9 @@ def deployment(logs: Path, tmp_path: Path) -> Iterator[Deployment]:
         kafka = KafkaCluster(supervisor, Credentials(tmp_path / "credentials"), size=1)
         kafka.start(Path(os.environ["KAFKA_JARS"]).resolve(), tmp_path)
         with Deployment(site, kafka) as deployed:
+            deployed.create_topic(TOPIC, RUNNING, NEW)
+            # The operator of users.yaml lacks this right, because Strimzi adds the shop's partitions.
+            deployed.allow("brew-operator", Right("Alter", "topic", TOPIC))
             yield deployed
 
 
