@@ -157,6 +157,8 @@ bench: $(GO_POLLER) $(addsuffix /ready,$(BENCH_JARS)) ## Measure Brew and its pe
 bench-receiver: $(TARGET)/handlers/ready $(TARGET)/http-load ## Compare inbox-receiver with direct HTTP load (release build)
 bench-waiting: $(TARGET)/handlers/ready ## Measure inbox-receiver beside rejected, hanging and failing events (release build)
 bench-watch: ## Compare the check for skipped events with a batching consumer (release build)
+# To run a smaller one: BENCH="--events 50000 --rounds 1"
+bench-replay: ## Compare the preparation of a replay of a million events with their delivery (release build)
 bench-timers: ## Measure the lateness and the cost of timers (release build)
 # To run a selection: BENCH="--parts rates peer --rounds 1"
 bench-batches: ## Compare inbox-receiver's batches with single requests and a Python consumer (release build)
@@ -164,7 +166,7 @@ bench-batches: ## Compare inbox-receiver's batches with single requests and a Py
 bench-cluster: $(TARGET)/delay $(TARGET)/poller $(DEBEZIUM)/ready ## Compare Brew and its peers on replicating brokers behind delayed links (release build)
 bench-trips: $(TARGET)/delay $(TARGET)/handlers/ready ## Count the round trips to Postgres of a claim, the receiver and an order (release build)
 bench-cluster: export BREW_KAFKA := jars
-bench-receiver bench-waiting bench-watch bench-timers bench-batches bench-cluster bench-trips: bench-%: $(VENV)/ready
+bench-receiver bench-waiting bench-watch bench-replay bench-timers bench-batches bench-cluster bench-trips: bench-%: $(VENV)/ready
 	@$(RELEASE) && BREW_BIN=$(TARGET)/release BREW_POSTGRES=system $(TARGET)/release/brew local run --profile $@ -- \
 	    $(HARNESS_PYTHON) -u dev/bench/bench_$*.py $(TARGET)/$@ $(BENCH)
 $(TARGET)/delay: dev/bench/delay.go
@@ -325,7 +327,7 @@ test-receiver test-timers test-dev test-watch: test-%: $(VENV)/ready
 
 # The `slow_` cases build Brew from source, and those with `kubernetes` need a cluster: CASES=slow_
 # They allow themselves an hour, so the last-resort timeout of pytest.ini must not end them earlier.
-test-manual: $(VENV)/ready ## Run the commands of the README, the tutorial and the Compose example from their Markdown
+test-manual: $(VENV)/ready ## Run the commands of the README and the guides from their Markdown
 	@$(BUILD_TESTED)
 	@BREW_BIN=$(TARGET)/debug $(PYTEST) -o faulthandler_timeout=3900 dev/system-tests/manual \
 	    --logs=$(TARGET)/manual-logs --cases='$(or $(CASES),^(?!slow_))'
@@ -362,6 +364,11 @@ test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Pos
 	    $(PYTEST) dev/system-tests/privileges/test_roles.py dev/system-tests/privileges/test_repartition.py \
 	    dev/system-tests/privileges/test_order_across_cuts.py --logs=$(TARGET)/roles-logs
 	@KAFKA_JARS=$(KAFKA_JARS) $(PYTEST) dev/system-tests/privileges/test_acls.py --logs=$(TARGET)/acls-logs
+
+test-replay: $(VENV)/ready $(KAFKA_JARS)/complete ## Test `brewctl inbox replay` and `rename` under kills and restores, with the production roles and ACLs
+	@$(BUILD_TESTED) --example consume
+	@BREW_BIN=$(TARGET)/debug KAFKA_JARS=$(KAFKA_JARS) BREW_KAFKA=embedded $(BREW) local run --profile replay --fast -- \
+	    $(PYTEST) dev/system-tests/privileges/test_replay.py --logs=$(TARGET)/replay-logs --cases='$(CASES)'
 
 KAFKAJS := $(TARGET)/kafkajs
 $(KAFKAJS)/ready: docs/outbox/consumers/node/package.json
@@ -474,7 +481,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 DEV_PYTHON := dev/harness dev/soak dev/bench dev/system-tests
 DEPLOY_CHECKS := $(wildcard deploy/*.py) $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py $(wildcard docs/outbox/handlers/*.py docs/quickstart/*.py)
-EXAMPLES += $(wildcard docs/outbox/schema-registry/*.py)
+EXAMPLES += $(wildcard docs/outbox/schema-registry/*.py) docs/outbox/change/services.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/* dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh

@@ -20,7 +20,8 @@ jobs:
       fail-fast: false
       matrix:
         suite: [advice, compat, console, consumers, debezium, dev, failover, faults, fuzz, install, kafka, newcomer,
-                operations, orms, pooler, postgres, privileges, random-soak, receiver, rotation, soak, timers, writers]
+                operations, orms, pooler, postgres, privileges, random-soak, receiver, replay, rotation, soak, timers,
+                writers]
     runs-on: ubuntu-24.04
     env:
       BREW_POSTGRES: system
