@@ -11,6 +11,7 @@ advanced as (
         on conflict on constraint inbox_offsets_pkey
         do update set previous_offset = o.next_offset, next_offset = excluded.next_offset
     returning topic, partition, previous_offset as stored, topic_id, generation)
-select stored, topic_id, true as has_row, generation > 'epoch' as has_restarted
+select stored, topic_id, true as has_row, generation > 'epoch' as has_restarted,
+       exists (select from inbox_stop_reason($1)) as must_stop
   from advanced join steps using (topic, partition)
  order by number

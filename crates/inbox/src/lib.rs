@@ -22,7 +22,9 @@
 mod accept;
 mod arrival;
 mod blocked;
+pub mod changes;
 pub mod decisions;
+pub mod discarded;
 mod encoding;
 mod error;
 mod event_id;

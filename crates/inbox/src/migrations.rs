@@ -45,6 +45,15 @@ pub fn migrations() -> Vec<Migration> {
         migration!("inbox", "0014_order_across_partitions"),
         migration!("inbox", "0015_holds_across_partitions"),
         migration!("inbox", "0016_group_members"),
+        Migration::new(
+            "inbox_0017_replays_and_renames",
+            include_str!("../migrations/0017_replays_and_renames.up.sql"),
+            // Reverting restores the function of migration 0013.
+            concat!(
+                include_str!("../migrations/0017_replays_and_renames.down.sql"),
+                include_str!("../migrations/0013_safe_defaults.up.sql")
+            ),
+        ),
     ]
     .map(repeatable)
     .into()

@@ -24,6 +24,8 @@ pub struct StoredOffset {
     topic_id: Option<Uuid>,
     has_row: bool,
     has_restarted: bool,
+    /// Whether the consumer has a [`StopReason`](crate::changes::StopReason). Reading it here saves a round trip.
+    pub must_stop: bool,
 }
 
 impl StoredOffset {

@@ -148,7 +148,7 @@ async fn prune_expired(db: &DatabaseConnection, consumer: &str, options: &Option
 }
 
 /// Deletes the inbox rows of `consumer` that are older than `older_than`, and returns their number. Age is measured by
-/// the database's clock.
+/// the database's clock. It deletes nothing while the consumer has a [`StopReason`](crate::changes::StopReason).
 ///
 /// Each transaction deletes at most `chunk_rows` rows. Several replicas can prune at once, because each skips the rows
 /// that another has locked. The call is cancellation safe: committed chunks stay deleted.
@@ -182,9 +182,9 @@ async fn delete_chunk(pool: &sqlx::PgPool, consumer: &str, age_ms: i64, rows: u3
 
     let condition = if can_read_waiting { IS_NOT_WAITING } else { "true" };
     let sql = sqlx::AssertSqlSafe(include_str!("../sql/prune.sql").replace(":is_not_waiting", condition));
-    let delete = sqlx::query(sql).bind(consumer).bind(age_ms as f64).bind(i64::from(rows)).persistent(false);
-    let deleted = delete.execute(&mut *tx).await?.rows_affected();
+    let delete = sqlx::query_scalar(sql).bind(consumer).bind(age_ms as f64).bind(i64::from(rows));
+    let deleted: i64 = delete.persistent(false).fetch_one(&mut *tx).await?;
 
     tx.commit().await?;
-    Ok(deleted)
+    Ok(deleted.unsigned_abs())
 }

@@ -30,6 +30,15 @@ functions as materialized (
     select oid, proname, proowner, proacl, prosrc, provolatile, proisstrict, prosecdef, proconfig, proargnames
       from pg_proc
      where proname = any ((select names from scope)::name[]) and pronamespace = (select home from scope)),
+-- Brew's SECURITY DEFINER functions, each with a table that it reads.
+definers as materialized (
+    select oid, proname, proowner, reads
+      from functions
+      join (values ('outbox_binary_enabled', '', 'outbox_control'),
+                   ('inbox_is_replay', 'consumer text, event_id text', 'inbox_replays'),
+                   ('inbox_follow_up_salt', 'consumer text, cause_id text', 'inbox_replays'),
+                   ('inbox_stop_reason', 'consumer text', 'inbox_renames')) definer (name, arguments, reads)
+        on proname = name and prosecdef and pg_get_function_arguments(oid) = arguments),
 actual as materialized (:describe),
 compared as materialized (
     -- An application can overload a function's name, so prefer the exact match.
@@ -92,11 +101,10 @@ found (kind, name, change, repair) as (
      where oid = any (array(select inhrelid from pg_inherits where inhparent = (select main_table from anchors)))
        and relpersistence = 'u' and relname <> all ((select names from scope)::name[])
      union all
-    select 'function', f.oid::regproc::text, format('runs as %s, which cannot read outbox_control', proowner::regrole),
+    select 'function', f.oid::regproc::text, format('runs as %s, which cannot read %s', proowner::regrole, relname),
            format('alter function %s owner to %s', f.oid::regprocedure, relowner::regrole)
-      from functions f, pg_class c
-     where prosecdef and proname = 'outbox_binary_enabled' and pg_get_function_arguments(f.oid) = ''
-       and c.oid = (select to_regclass(home::regnamespace || '.outbox_control') from scope)
+      from definers f, pg_class c
+     where c.oid = (select to_regclass(home::regnamespace || '.' || f.reads) from scope)
        and not has_table_privilege(proowner, c.oid, 'select')
      union all
     select distinct 'function', helper::regproc::text,
@@ -110,6 +118,13 @@ found (kind, name, change, repair) as (
                            and refobjid in (select oid from functions)
                            -- outbox_schema and inbox_schema only name a function, and do not call it.
                            and proname !~ '_schema$'
+                           -- These call their helpers as their owner.
+                           and not (prosecdef and proname ~ '^inbox_')
+                         union
+                        -- A consumer's follow-ups, offsets and pruning call these.
+                        select d.oid from definers d
+                         where f.proname = 'inbox_accept' and d.proowner = f.proowner
+                           and d.proname in ('inbox_follow_up_salt', 'inbox_stop_reason')
                          union
                         -- Postgres records no dependencies for a PL/pgSQL body.
                         select callee.oid from calls, functions caller, functions callee

@@ -30,7 +30,10 @@ async fn doctor_names_each_changed_definition_and_migrate_restores_it() {
             &format!("alter function outbox_binary_enabled owner to {role}"),
             "which cannot read outbox_control",
         ),
+        (&format!("alter function inbox_follow_up_salt owner to {role}"), "which cannot read inbox_replays"),
         (&no_helper, "function outbox_schema cannot be executed"),
+        ("revoke all on function inbox_stop_reason from public", "inbox_stop_reason cannot be executed"),
+        ("drop table inbox_replays", "missing: table inbox_replays"),
         (
             "alter table outbox_blocked disable trigger all",
             "trigger outbox_blocked.outbox_recall_waiting differs",
