@@ -51,5 +51,15 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("outbox", "0030_stream_gaps"),
         migration!("outbox", "0031_time_ordered_ids"),
         kafka_layouts,
+        Migration::new(
+            "outbox_0033_replayed_follow_ups",
+            include_str!("../../migrations/0033_replayed_follow_ups.up.sql"),
+            // Reverting restores the functions of migrations 0026 and 0028.
+            concat!(
+                include_str!("../../migrations/0033_replayed_follow_ups.down.sql"),
+                include_str!("../../migrations/0026_follow_up.up.sql"),
+                include_str!("../../migrations/0028_follow_up_timers.up.sql")
+            ),
+        ),
     ]
 }

@@ -8,6 +8,7 @@ mod claim;
 mod claims;
 mod connection_strings;
 mod expected;
+mod follow_ups;
 mod large_rows;
 mod layouts;
 mod maintenance;

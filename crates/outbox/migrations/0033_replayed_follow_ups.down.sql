@@ -1,0 +1,1 @@
+drop function outbox_follow_up_salt_in, outbox_number_follow_up_in, outbox_add_cause_in;
