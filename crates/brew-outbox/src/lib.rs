@@ -24,7 +24,7 @@ mod setup;
 mod timers;
 mod transaction;
 
-pub use accept::accept;
+pub use accept::{accept, is_replay};
 pub use append::{Event, append};
 #[cfg(feature = "consumer")]
 pub use consumer::{Consumer, Failure, Message};
@@ -81,6 +81,10 @@ pub enum Error {
     #[cfg(feature = "consumer")]
     #[error("{0}")]
     UnusableInbox(&'static str),
+    /// A replay or a rename of the consumer is unfinished, or the consumer has a new name.
+    #[cfg(feature = "consumer")]
+    #[error(transparent)]
+    Stopped(consumer::StopReason),
     /// [`Event::follow_up`] was called on a binary event or a tombstone.
     #[error("the payload of a follow-up must be JSON")]
     FollowUpIsNotJson,

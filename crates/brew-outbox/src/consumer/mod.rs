@@ -23,7 +23,7 @@ pub use each::{Each, Message, each};
 pub use events::{Envelope, Place};
 pub use failure::Failure;
 pub use handler::{Batch, BatchHandler, Outcome};
-pub use inbox::{Accepted, Identity};
+pub use inbox::{Accepted, Identity, changes::StopReason};
 pub use messaging::{
     Received,
     consumer::{ConsumeMode, ConsumerOptions, Consumption},
@@ -43,6 +43,8 @@ pub struct Consumer {
     isolation: Option<Arc<isolation::Isolation>>,
     /// Whether the consumer reads Kafka again when its database has lost offsets.
     rewinds: bool,
+    /// Makes the members leave the group. A transaction cancels it if it finds a [`StopReason`].
+    leave: CancellationToken,
     /// Whether an error of SQLSTATE class 22, 23 or 44 is [isolated](Self::isolate_failures) like other errors. By
     /// default it makes a dead letter at once.
     pub invalid_data_waits: bool,
@@ -58,7 +60,7 @@ pub struct Consumer {
 
 impl Consumer {
     /// Creates a consumer of `topics`, with `name` as its consumer group. `name` also identifies the consumer in the
-    /// inbox, so a renamed consumer applies every event again.
+    /// inbox, so a new name applies every event again, unless `brewctl inbox rename` has moved the old one's rows.
     ///
     /// The consumer skips a repeated event id, [isolates failures](Self::isolate_failures), and holds a key's later
     /// events behind its dead letter.
@@ -98,6 +100,7 @@ impl Consumer {
             identity: Identity::EventId,
             isolation: None,
             rewinds: true,
+            leave: CancellationToken::new(),
             invalid_data_waits: false,
             options,
             inbox,
@@ -142,7 +145,8 @@ impl Consumer {
     }
 
     /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates any missing dead-letter
-    /// topics, which are named `<topic>.<name>.dlq`. If the inbox needs `migrate`, it logs that and waits.
+    /// topics, which are named `<topic>.<name>.dlq`. If the inbox needs `migrate`, or while there is a [`StopReason`],
+    /// it logs that and waits outside its group.
     ///
     /// If the database is restored or loses commits in a failover, the consumer applies the missing events again.
     ///
@@ -171,20 +175,20 @@ impl Consumer {
         // This can take minutes on a large inbox, so events do not wait for it.
         let add_event_ids = async { Ok(shutdown.run_until_cancelled(self.add_event_ids()).await) };
         let consume = self.run_loop(&handler, ConsumeMode::Forever, shutdown.clone());
-        tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }, add_event_ids).map(drop)
+        tokio::try_join!(consume, async { Ok(prune.await?) }, add_event_ids).map(drop)
     }
 
     /// Consumes events until it reaches the end of the topics, and then returns.
     ///
     /// # Errors
     /// At start-up, returns an error if Kafka is unreachable, a topic is missing or the inbox needs `migrate`. A fatal
-    /// error of the Kafka client is returned at any time.
+    /// error of the Kafka client, or a [`StopReason`], is returned at any time.
     pub async fn drain(mut self, handler: impl BatchHandler) -> Result<Consumption, Error> {
         self.prepare_topics().await?;
         self.await_inbox(ConsumeMode::UntilIdle).await?;
         self.drop_denied_holds().await;
         self.add_event_ids().await;
-        Ok(self.run_loop(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
+        self.run_loop(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await
     }
 
     /// Only consumes, for a caller that recovers from a database restore in its own way. Unlike [`Self::run`], it does
@@ -192,7 +196,7 @@ impl Consumer {
     ///
     /// # Errors
     /// Returns an error if the Kafka settings are invalid, or if the Kafka client has a fatal error. With
-    /// [`ConsumeMode::UntilIdle`], also returns one if the inbox needs `migrate`.
+    /// [`ConsumeMode::UntilIdle`], also returns one if the inbox needs `migrate` or has a [`StopReason`].
     pub async fn consume<H: BatchHandler>(
         &self,
         handler: &H,
@@ -204,6 +208,6 @@ impl Consumer {
             return Ok(Consumption::default());
         };
         prepared?;
-        Ok(consumer.run_loop(handler, mode, shutdown).await?)
+        consumer.run_loop(handler, mode, shutdown).await
     }
 }

@@ -53,6 +53,10 @@ impl Consumer {
             steps.iter().map(|step| (place(step), step.to)).collect()
         };
         let stored = advance_offsets(tx, self.name, group, advances(|step| step.from)).await?;
+        if stored.iter().any(|stored| stored.must_stop) {
+            self.leave.cancel();
+            return Err(DbErr::Custom("a replay or a rename stops this consumer".to_owned()));
+        }
 
         let mut behind = Vec::new();
         let mut must_overwrite = false;

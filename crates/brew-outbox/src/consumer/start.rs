@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use inbox::{Schema, holds::is_denied_holds, offsets::can_store_offsets};
+use inbox::{Schema, changes::stop_reason_on_pool, holds::is_denied_holds, offsets::can_store_offsets};
 use messaging::{
     admin::{self, TopicSpec},
     consumer::ConsumeMode,
@@ -34,7 +34,7 @@ impl Consumer {
     pub(super) async fn await_inbox(&self, mode: ConsumeMode) -> Result<(), Error> {
         while let Some(problem) = retry(|| self.inbox_problem()).await {
             if mode == ConsumeMode::UntilIdle {
-                return Err(Error::UnusableInbox(problem));
+                return Err(problem);
             }
             tracing::warn!("not consuming yet: {problem}");
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -53,11 +53,14 @@ impl Consumer {
         }
     }
 
-    async fn inbox_problem(&self) -> Result<Option<&'static str>, DbErr> {
-        match Schema::read_on_pool(&self.db).await?.problem() {
-            None => Ok((!can_store_offsets(&self.db).await?).then_some(NO_OFFSETS)),
-            problem => Ok(problem),
+    async fn inbox_problem(&self) -> Result<Option<Error>, DbErr> {
+        if let Some(problem) = Schema::read_on_pool(&self.db).await?.problem() {
+            return Ok(Some(Error::UnusableInbox(problem)));
         }
+        if !can_store_offsets(&self.db).await? {
+            return Ok(Some(Error::UnusableInbox(NO_OFFSETS)));
+        }
+        Ok(stop_reason_on_pool(&self.db, self.name).await?.map(Error::Stopped))
     }
 
     /// Gives the inbox's rows both forms of id, if an older release has stored only one.

@@ -1,6 +1,7 @@
 //! Tests that use the library as an application would.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
+mod changes;
 mod defaults;
 mod encoding;
 mod event_ids;
