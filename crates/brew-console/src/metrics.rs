@@ -43,7 +43,8 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
         let name = consumer.name.as_str();
         if !consumer.is_refused {
             set(catalogue::GROUP_MEMBERS, &[name], consumer.members.len() as f64)?;
-            set(catalogue::GROUP_STOPPED, &[name], consumer.is_stopped.into())?;
+            let is_stopped = consumer.is_stopped || consumer.stop_reason.is_some();
+            set(catalogue::GROUP_STOPPED, &[name], is_stopped.into())?;
         }
         let is_unchecked =
             consumer.is_refused || consumer.doubt.is_some() || consumer.unchecked_reason().is_some();

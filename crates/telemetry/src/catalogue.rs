@@ -239,7 +239,7 @@ pub const GROUP_MEMBERS: Metric = gauge(
 );
 pub const GROUP_STOPPED: Metric = gauge(
     "brew_group_stopped",
-    "1 while records wait and the group does not advance. Exported by the console.",
+    "1 while a group does not read waiting records, or a replay or rename stops it. Exported by the console.",
     &["group"],
 );
 pub const GROUP_DEAD_LETTERS: Metric = gauge(

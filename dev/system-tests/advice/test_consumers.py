@@ -1,5 +1,6 @@
 """The findings about a consumer."""
 
+from datetime import UTC, datetime, timedelta
 from threading import Event, Thread
 from typing import Any
 
@@ -101,6 +102,36 @@ def test_paused_consumer(site: Site, receiver: Process) -> None:
     site.write(5)
 
     site.accept(site.follow("consumer-paused", "migrating"), "inbox resume")
+    site.assert_repaired()
+
+
+def test_killed_rename_and_replay(site: Site, receiver: Process) -> None:
+    site.await_offsets(5)
+    receiver.stop()
+    console = site.start_console()
+    options = f'--of {site.name} --url "$SALES"'
+
+    site.shell.try_run(f"FAILPOINTS=rename-copied=return brewctl inbox rename {site.name}-new {options}")
+    await_gauge(console, "stopped", site.name, 1)
+    site.accept(site.follow("unfinished-change", "has not finished"), "inbox rename")
+    site.shell.run(f'brewctl inbox rename {site.name} --of {site.name}-new --url "$SALES"')
+
+    since = (datetime.now(UTC) + timedelta(seconds=1)).replace(microsecond=0)
+    until("the replay's start", lambda: datetime.now(UTC) > since)
+    site.write(3)
+    receiver.start()
+    site.await_offsets(8)
+    receiver.stop()
+    replay = f"brewctl inbox replay --since {since:%Y-%m-%dT%H:%M:%SZ} --why test {options}"
+    site.shell.try_run(f"FAILPOINTS=replay-rewound=return {replay}")
+    site.accept(site.follow("unfinished-change", "a replay has not finished"), "inbox replay")
+
+    wait = f"brewctl outbox wait {site.shell.selection}"
+    assert "has not finished reading" in site.shell.try_run(f"{wait} --timeout 1s").stderr
+    site.sql("delete from ratings_seen where n > 5")
+    receiver.start()
+    site.shell.run(wait)
+    assert len(site.applied()) == 8
     site.assert_repaired()
 
 

@@ -6,13 +6,14 @@ use anyhow::Context;
 use comfy_table::ContentArrangement;
 use inbox::{
     Session,
+    changes::stop_reason,
     gaps::merge_gaps,
     status::ConsumerStatus,
     watches::{self, Registration, Unchecked, Watch},
 };
 use operations::{
     Database, Pool,
-    consumers::{GroupState, describe_pause},
+    consumers::{GroupState, Stop, awaiting_replay, describe_pause},
     dead_letters::ExpiredLetters,
     failures::{Cause, Failure, waiting_failures},
     outstanding::NO_PROOF_ADVICE,
@@ -22,6 +23,7 @@ use telemetry::output::{field, line, note, printable, table};
 use tokio::time::timeout;
 
 use super::{advice::Advice, selector::ConsumerSelector};
+use crate::offer::offer;
 
 /// The inbox must be shown also while Kafka is down.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -45,6 +47,10 @@ struct Report {
     status: ConsumerStatus,
     events: Vec<FailedEvent>,
     watch: Option<WatchReport>,
+    /// The replayed events that are not applied again yet. `None` if this role may not read them.
+    awaiting_replay: Option<i64>,
+    /// The replay or the rename because of which the consumer must not consume.
+    stop: Option<Stop>,
 }
 
 #[derive(Serialize)]
@@ -132,11 +138,16 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut reports = Vec::new();
     let statuses = args.selector.all_known(&database).await?;
     let client = database.open().await?;
+    let advisor = args.selector.databases.advisor().await;
     for (consumer, status) in statuses {
         let failures = waiting_failures(&mut pool, &database, &consumer, args.count as usize).await?;
         let events = failures.into_iter().map(FailedEvent::new).collect::<anyhow::Result<_>>()?;
-        let watch = WatchReport::read(Session::new(&client, &consumer), args.count as usize).await?;
-        reports.push(Report { consumer, status, events, watch });
+        let session = Session::new(&client, &consumer);
+        let watch = WatchReport::read(session, args.count as usize).await?;
+        let awaiting_replay = awaiting_replay(session).await?;
+        let stop =
+            stop_reason(session).await?.map(|reason| Stop::new(&reason, &advisor.for_inbox(&database)));
+        reports.push(Report { consumer, status, events, watch, awaiting_replay, stop });
     }
 
     if args.json {
@@ -146,7 +157,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else {
         for report in reports {
             let consumer = report.consumer.clone();
-            explain(&args.selector, &database, Session::new(&client, &consumer), report).await?;
+            let advice = Advice { options: advisor.for_consumer(&consumer, &database) };
+            explain(&args.selector, &database, Session::new(&client, &consumer), &advice, report).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -157,6 +169,7 @@ async fn explain(
     selector: &ConsumerSelector,
     database: &Database,
     session: Session<'_>,
+    advice: &Advice,
     mut report: Report,
 ) -> anyhow::Result<()> {
     let watch = report.watch.as_ref().map(|report| &report.watch);
@@ -175,8 +188,6 @@ async fn explain(
 
     let status = &report.status;
     let pause = if status.is_paused { describe_pause(session).await? } else { None };
-    let options = selector.databases.advisor().await.for_consumer(&report.consumer, database);
-    let advice = Advice { options };
 
     show_state(&report, pause.as_deref());
     match &group {
@@ -188,14 +199,19 @@ async fn explain(
         field("gap", &format!("unknown for expired dead letters: {error:#}"));
     }
 
-    advice.on_status(status);
-    watch.iter().for_each(|watch| advice.on_watch(watch, status));
-    group.iter().for_each(|group| advice.on_group(group, status, watch));
+    // Any other advice, such as to start or resume the consumer, would come too early.
+    if let Some(Stop { purpose, command, .. }) = &report.stop {
+        offer(purpose, command);
+    } else {
+        advice.on_status(status);
+        watch.iter().for_each(|watch| advice.on_watch(watch, status));
+        group.iter().for_each(|group| advice.on_group(group, status, watch));
+    }
     line("");
     Ok(())
 }
 
-fn show_state(Report { consumer, status, watch, .. }: &Report, pause: Option<&str>) {
+fn show_state(Report { consumer, status, watch, stop, .. }: &Report, pause: Option<&str>) {
     let registration = match watch {
         Some(_) => "watched",
         None if status.is_registered => "registered",
@@ -204,6 +220,7 @@ fn show_state(Report { consumer, status, watch, .. }: &Report, pause: Option<&st
     field("consumer", consumer);
     field("state", if status.is_paused { pause.unwrap_or("paused") } else { registration });
     field("topics", &status.topics.join(", "));
+    stop.iter().for_each(|stop| field("stopped", &stop.description));
     status.receiver_problem.iter().for_each(|problem| field("not ready", problem));
 }
 
@@ -217,13 +234,16 @@ fn show_group(GroupState { name, description, lags, expired, has_offsets, .. }: 
 }
 
 /// `options` select the consumer and its database.
-fn show_inbox(Report { status, events, watch, .. }: &Report, options: &str) {
+fn show_inbox(Report { status, events, watch, awaiting_replay, .. }: &Report, options: &str) {
     let ConsumerStatus { parked, retrying, queued, bytes, keys_behind_dead_letters, .. } = *status;
     // A Rust consumer's events wait in its memory, where they cannot be counted.
     if status.held_offsets.is_empty() || status.waiting() > 0 {
         field("waiting", &format!("{parked} parked, {retrying} retrying, {queued} queued, {bytes} bytes"));
     }
     watch.iter().for_each(WatchReport::show);
+    if let Some(count @ 1..) = awaiting_replay {
+        field("replay", &format!("{count} event(s) are not applied again yet"));
+    }
 
     let backlog: i64 = status.backlog.iter().map(|backlog| backlog.events).sum();
     if backlog > 0 {

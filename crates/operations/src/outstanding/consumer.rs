@@ -13,6 +13,8 @@ pub(super) struct Consumer<'a> {
     pub(super) status: Option<ConsumerStatus>,
     pub(super) watch: Option<Watch>,
     pub(super) topics: Vec<String>,
+    /// Whether it has had a replay, which can return its group to the offset 0.
+    pub(super) was_replayed: bool,
 }
 
 impl Consumer<'_> {

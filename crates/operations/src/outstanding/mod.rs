@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::{Session, watches::Watch};
+use inbox::{Session, changes::stop_reason, watches::Watch};
 use messaging::{KafkaOptions, Offsets, admin, group::Group, reader::peek};
 use outbox::{connector, kafka::unfinished_repartition, timers};
 
@@ -25,7 +25,13 @@ use self::{consumer::Consumer, obstacle::MAX_LISTED_FAILURES, skips::Skips};
 use crate::{
     Database, Databases, Pool, Result,
     advice::Advisor,
-    consumers::{access::require_migrated, consumer_statuses, names::consumer_names},
+    consumers::{
+        Stop,
+        access::require_migrated,
+        consumer_statuses,
+        group::group_offsets,
+        names::{ConsumerNames, consumer_names},
+    },
     dead_letters::{Queue, Subscription, consumed_topics},
     failures,
     watch::{cursors, start::PresumedStart, watches_in},
@@ -122,7 +128,7 @@ impl<'a> Outstanding<'a> {
         let mut consumers = Vec::new();
         for database in self.databases.all() {
             let mut client = self.pool.take(database).await?;
-            let mut names = consumer_names(&mut client).await?.active;
+            let ConsumerNames { active: mut names, replayed, .. } = consumer_names(&mut client).await?;
             // A Rust consumer is in its inbox only after its first event.
             names.extend(self.databases.service_of(database));
             if !names.is_empty() {
@@ -137,8 +143,9 @@ impl<'a> Outstanding<'a> {
                 let topics = status.as_ref().map(|status| status.topics.clone()).unwrap_or_default();
                 let watch = watches.iter().find(|watch| watch.registration.consumer == name);
                 let options = self.advisor.for_consumer(&name, database);
+                let was_replayed = replayed.contains(&name);
                 let mut consumer =
-                    Consumer { database, name, options, status, watch: watch.cloned(), topics };
+                    Consumer { database, name, options, status, watch: watch.cloned(), topics, was_replayed };
                 consumer.topics.extend(watch.iter().flat_map(|watch| watch.registration.topics.clone()));
                 if !consumer.is_receiver() {
                     self.add_unregistered_topics(&mut consumer).await?;
@@ -151,7 +158,8 @@ impl<'a> Outstanding<'a> {
 
     /// Only a receiver registers all its topics. Dead letter topics and committed offsets reveal another consumer's.
     async fn add_unregistered_topics(&self, consumer: &mut Consumer<'_>) -> Result<()> {
-        let all = Vec::from_iter(admin::topics(self.kafka, KAFKA_TIMEOUT).await?.into_keys());
+        let counts = admin::topics(self.kafka, KAFKA_TIMEOUT).await?;
+        let all = Vec::from_iter(counts.keys().cloned());
         let has_dead_letters =
             |topic: &&String| all.contains(&events::topic::dead_letter(topic, &consumer.name));
 
@@ -159,6 +167,10 @@ impl<'a> Outstanding<'a> {
         let consumed = consumed_topics(self.kafka, consumer.group(), &all).await?;
         if consumer.status.is_none() {
             topics.extend(consumed);
+            if consumer.was_replayed && consumer.watch.is_none() {
+                let offsets = group_offsets(&self.reader, consumer.group(), &counts).await?;
+                topics.extend(offsets.into_keys().map(|partition| partition.topic));
+            }
         } else if topics.iter().any(|topic| !consumer.topics.contains(topic)) {
             // A retired topic has no stored offset, but keeps its dead letter topic and its offsets in Kafka.
             let group = self.reader.description(consumer.group()).await?;
@@ -182,6 +194,12 @@ impl<'a> Outstanding<'a> {
 
     async fn check_consumer(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<Obstacle>> {
         let Consumer { database, name, options, .. } = consumer;
+        if let Some(Stop { description, purpose, command, .. }) = self.find_stop(consumer).await? {
+            return Ok(vec![Obstacle::lasting(format!(
+                "{name}: {description}; to {purpose}, run `{command}`"
+            ))]);
+        }
+
         let mut obstacles = Vec::new();
         let if_unused = format!("if it is no longer used, run `brewctl inbox retire{options}`");
         if consumer.topics.is_empty() {
@@ -222,6 +240,13 @@ impl<'a> Outstanding<'a> {
             obstacles.push(Obstacle::passing(format!("{name}: {} waiting event(s)", status.waiting())));
         }
         Ok(obstacles)
+    }
+
+    async fn find_stop(&mut self, Consumer { database, name, .. }: &Consumer<'_>) -> Result<Option<Stop>> {
+        let client = self.pool.take(database).await?;
+        let reason = stop_reason(Session::new(&client, name)).await?;
+        self.pool.give_back(database, client);
+        Ok(reason.map(|reason| Stop::new(&reason, &self.advisor.for_inbox(database))))
     }
 
     async fn unfinished_topics(&mut self, consumer: &Consumer<'_>, ends: &Offsets) -> Result<Vec<String>> {

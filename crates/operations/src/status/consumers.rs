@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use inbox::Session;
+use inbox::{
+    Session,
+    changes::{StopReason, stop_reason},
+};
 use messaging::{KafkaOptions, admin};
 use outbox::shell_word;
 
@@ -196,9 +199,23 @@ impl<'a> ConsumerReader<'a> {
             // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
             self.next_discovery = problems.is_empty().then_some(began + pause);
         }
-        problems.extend(self.read_inboxes(databases).await);
+        let renamed = self.renamed_names();
+        let mut unread = self.read_inboxes(databases).await;
+        // Until the next discovery, the old name would look like a consumer that has lost all its ids.
+        if !self.renamed_names().is_subset(&renamed) {
+            problems = timed::within(limit, self.discover(databases, outboxes)).await?;
+            self.next_discovery.take_if(|_| !problems.is_empty());
+            unread = self.read_inboxes(databases).await;
+        }
+        problems.extend(unread);
         problems.extend(timed::within(limit, self.read_lags()).await?);
         Ok(problems)
+    }
+
+    fn renamed_names(&self) -> BTreeSet<String> {
+        let consumers = self.consumers.values().map(|followed| &followed.consumer);
+        let renamed = consumers.filter(|one| matches!(one.stop_reason, Some(StopReason::Renamed { .. })));
+        renamed.map(|consumer| consumer.name.clone()).collect()
     }
 
     /// Reads each inbox once, and returns an error for each unreadable one.
@@ -206,6 +223,7 @@ impl<'a> ConsumerReader<'a> {
         let mut inboxes = BTreeMap::new();
         for followed in self.consumers.values_mut() {
             followed.consumer.statuses.clear();
+            followed.consumer.stop_reason = None;
             followed.is_watch_current = false;
             // The shop's consumers are known only by their subscriptions.
             let subscribed = followed.subscriptions.iter().map(|one| &one.database);
@@ -245,6 +263,11 @@ impl<'a> ConsumerReader<'a> {
                     None => PresumedStart::read(Session::new(&client, name), watch.is_some()).await?,
                 };
             }
+            if followed.consumer.stop_reason.is_none()
+                && followed.inboxes.iter().any(|one| one.name == inbox.name)
+            {
+                followed.consumer.stop_reason = stop_reason(Session::new(&client, name)).await?;
+            }
             followed.consumer.statuses.extend(status.map(|status| (inbox.name.clone(), status)));
         }
         self.pool.give_back(inbox, client);
@@ -278,9 +301,14 @@ impl<'a> ConsumerReader<'a> {
     async fn discover(&mut self, databases: &Databases, outboxes: &[Outbox]) -> Result<Vec<ReadError>> {
         let kafka = self.kafka;
         let mut unowned = topics(kafka).await?;
-        let Discovery { subscriptions, inboxes, errors, unread } = discover(databases, &unowned).await;
+        let Discovery { subscriptions, inboxes, former_names, errors, unread } =
+            discover(databases, &unowned).await;
         self.unread = unread;
         unowned.retain(|topic| subscriptions.iter().all(|one| one.dead_letter_topic() != *topic));
+        // A rename has resolved the dead letters of the old name.
+        for name in &former_names {
+            unowned.retain(|topic| !topic.ends_with(&events::topic::dead_letter("", name)));
+        }
         // Nothing shows which topics the consumer of an empty inbox reads, so any dead letter can be its own.
         self.empty_inbox = None;
         if errors.is_empty() {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use inbox::{status::ConsumerStatus, watches::Watch};
+use inbox::{changes::StopReason, status::ConsumerStatus, watches::Watch};
 
 use super::{History, Kind};
+use crate::consumers::Stop;
 
 /// The limit of the alert `ConsumerIsBehind`, for each topic.
 const BEHIND_RECORDS: i64 = 10_000;
@@ -68,6 +69,8 @@ pub struct Consumer {
     pub lag_history: History,
     /// Whether records are waiting, and the consumer is either stuck or not running.
     pub is_stopped: bool,
+    /// The replay or the rename because of which it must not consume.
+    pub stop_reason: Option<StopReason>,
     /// Why `is_stopped` may be wrong.
     pub doubt: Option<Doubt>,
     /// `None` if the consumer has no dead letter topic, or if one could not be read.
@@ -159,6 +162,8 @@ impl Consumer {
             warning(is_behind, Kind::ConsumerBehind, "behind"),
             warning(any(|status| status.pruning_problem.is_some()), Kind::UnprunedInbox, "unpruned inbox"),
         ];
-        warnings.into_iter().flatten().collect()
+        let label = self.stop_reason.as_ref().map(|reason| Stop::new(reason, "").label);
+        let change = label.map(|label| Warning { kind: Kind::UnfinishedChange, label });
+        change.into_iter().chain(warnings.into_iter().flatten()).collect()
     }
 }

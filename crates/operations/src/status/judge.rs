@@ -152,7 +152,7 @@ fn of_consumer(consumer: &Consumer) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
 
-    if consumer.is_stopped {
+    if consumer.is_stopped && consumer.stop_reason.is_none() {
         let detail = format!("records are unread, and its group has {} member(s)", consumer.members.len());
         findings.push(finding(Kind::NotConsuming, "not consuming").because(detail));
     }

@@ -31,6 +31,7 @@ pub enum Kind {
     UncheckedTopic,
     UnusedPartitions,
 
+    UnfinishedChange,
     NotConsuming,
     UnreadTopic,
     ConsumerBehind,
