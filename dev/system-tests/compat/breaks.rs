@@ -3,7 +3,7 @@
 /// Each entry names the subject of one item in the changelog.
 /// The checks skip a command line or a JSON field that equals an entry.
 const BREAKS: &[&str] = &[
-    "outbox_0032",
+    "outbox_0033",
     "brewctl migrate --adopt",
     "brewctl migrate",
     "Consumer::new",
@@ -13,6 +13,8 @@ const BREAKS: &[&str] = &[
     "inbox_prune",
     "--out-of-order",
     "--even-if-pruned",
+    "--published-since",
+    "outbox-cause",
     "ConsumerHasGap",
     "brewctl outbox republish",
     "outbox-publisher",
