@@ -18,7 +18,7 @@ from harness.terminal import Foreground, Terminal
 
 HOPS = 6
 DATABASES = {"left": "left", "right": "right", "right-2": "right", "audit": "right"}
-NEXT_TOPICS = {"left": "pongs", "right": "pings", "right-2": "pings"}
+NEXT_TOPICS = {"left": "pings", "right": "pongs", "right-2": "pongs"}
 REPLAY = "brewctl inbox replay --of right --since 2020-01-01T00:00:00Z --follow-ups skip --why test"
 WAIT = "brewctl outbox wait --timeout 2m"
 
@@ -98,7 +98,8 @@ def test_commands_cover_every_database(services: Services, terminal: Terminal) -
     for chain, prefix in enumerate(["", "DATABASE_URL=$RIGHT_DATABASE_URL", "env -u DATABASE_URL -u KAFKA_BROKERS"], 1):
         services.serve_ball()
         terminal.run(f"{prefix} {WAIT}")
-        assert len(services.applied) == chain * HOPS * 2
+        counts = [services.applied.count(consumer) for consumer in ["left", "right", "audit"]]
+        assert counts == [chain * HOPS // 2, chain * HOPS // 2, chain * HOPS]
 
     # Outside the folder, only the variables name the databases.
     assert "2 outbox(es), 3 consumer(s)" in terminal.run("(cd ..; brewctl status)")
@@ -168,7 +169,14 @@ def test_dev_keeps_running_through_a_replay_and_a_rename(services: Services, ter
     services.serve_ball()
     terminal.run(WAIT)
 
-    terminal.run(f"brewctl inbox pause --of right; {REPLAY}; brewctl inbox resume --of right; {WAIT}")
+    terminal.run(advice(terminal.run(REPLAY, status=1), "brewctl inbox pause"))
+    terminal.run(REPLAY)
+    undo = "first undo the effects of the"
+    status = terminal.run("brewctl inbox status --of right")
+    assert undo in status and "no offsets" not in status
+    assert undo in terminal.run(WAIT, status=1)
+    assert "brewctl inbox replay" in terminal.run("brewctl outbox replay", status=2)
+    terminal.run(f"brewctl inbox resume --of right; {WAIT}")
     assert (services.applied.count("left"), services.applied.count("right")) == (HOPS // 2, HOPS)
 
     rename = "brewctl inbox rename right-2 --of right"
@@ -197,7 +205,7 @@ def test_dev_starts_on_an_unfinished_replay_or_rename(services: Services, termin
     dev = services.start(options="--watch audit")
     assert "right waits: a replay" in dev.output() and "audit waits: the rename" in dev.output()
     for change in ["replay", "rename"]:
-        terminal.run(advice(dev.output(), f"brewctl inbox {change}").removesuffix(" --why REASON") + " --why test")
+        terminal.run(advice(dev.output(), f"brewctl inbox {change}"))
     terminal.run("brewctl inbox resume --of right")
     until("the replayed event", lambda: services.applied == ["right", "right"])
 
