@@ -123,8 +123,10 @@ def test_killed_replay_is_finished_by_the_same_command(ratings: Ratings) -> None
             kill_at(point, consumer, line)
             assert (consumer.members(), consumer.history()) == (0, consumer.earlier), point
 
-        # The consumer starts by itself, and the repeated command must not replay its events again.
+        # Once the consumer runs, the repeated command must not replay its events again.
         kill_at("replay-finished", consumer, line)
+        if consumer is receiver:
+            receiver.brewctl("inbox resume")
         consumer.assert_flows()
         consumer.brewctl(line)
         consumer.assert_flows()
@@ -233,6 +235,8 @@ def test_restore_from_after_a_replay_gives_the_same_totals(ratings: Ratings) -> 
 
         consumer.brewctl(f"inbox replay --since {since} --why test {options}")
         consumer.expect_replay(first)
+        if isinstance(consumer, Receiver):
+            consumer.brewctl("inbox resume")
         ratings.deployment.back_up(consumer.database, "undelivered")
 
         key = KEYS[0]
@@ -343,18 +347,19 @@ def test_each_missing_right_is_named_before_any_change(ratings: Ratings, subtest
     # Each case has what the refusal must name, and the missing ACLs. Kafka hides a topic or group that has none.
     reading = Right("Read", "group", consumer.name)
     shared_cases = [
+        (consumer.topic, on_topic(consumer.topic, "Read")),
         (consumer.name, [Right("Describe", "group", consumer.name), reading]),
         (dead_letters, on_topic(dead_letters, "Read")),
         (dead_letters, on_topic(dead_letters, "Read", "Write", "DescribeConfigs")),
     ]
 
-    cases = [(consumer.topic, on_topic(consumer.topic, "Read")), (consumer.name, [reading]), *shared_cases]
+    cases = [(consumer.name, [reading]), *shared_cases]
     run_after_each_refusal(f"inbox replay --since {since} --why test", REPLAY_GRANTS, cases)
     consumer.expect_replay(first)
     run_for_a_while(consumer)
 
-    cases = [("its topics", on_topic(consumer.topic, "Read")), (new_name, [Right("Read", "group", new_name)])]
-    run_after_each_refusal(f"inbox rename {new_name}", RENAME_GRANTS, [*cases, *shared_cases])
+    cases = [(new_name, [Right("Read", "group", new_name)]), *shared_cases]
+    run_after_each_refusal(f"inbox rename {new_name}", RENAME_GRANTS, cases)
     consumer.name = new_name
     consumer.start()
     consumer.assert_flows()
