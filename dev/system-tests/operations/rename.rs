@@ -89,6 +89,42 @@ async fn renamed_receiver_repeats_nothing_and_can_take_its_old_name_back() {
 }
 
 #[tokio::test]
+async fn renamed_only_after_a_restored_receiver_has_caught_up() {
+    let app = Application::new().await;
+    let (old, new) = (&app.consumer, &new_name(&app));
+    app.send(&["a=1", "a=2"]).await;
+    let receiver = app.start_receiver(&[]);
+    app.until_offset(2).await;
+    stop(receiver).await;
+    app.lose("a=2").await;
+    app.database.execute("update inbox_offsets set next_offset = 1").await;
+
+    let refusal = rename(&app, old, new, "").await.unwrap_err();
+    assert!(refusal.contains("the database is behind the group"), "{refusal}");
+
+    let receiver = app.start_receiver(&[]);
+    app.until_offset(2).await;
+    stop(receiver).await;
+    rename(&app, old, new, "").await.unwrap();
+}
+
+#[tokio::test]
+async fn renamed_only_after_a_watched_consumer_has_applied_what_its_group_has_passed() {
+    let app = own_client().await;
+    let (old, new) = (&app.consumer, &new_name(&app));
+    commit(&app, old, 2).await;
+    brewctl(&app.database, &format!("inbox watch --of {old} --topic {}", app.topic)).await.unwrap();
+    app.send(&["a=3"]).await;
+    commit(&app, old, 3).await;
+
+    let refusal = rename(&app, old, new, "").await.unwrap_err();
+    assert!(refusal.contains("1 event(s) that its inbox lacks"), "{refusal}");
+
+    app.database.execute(&format!("select inbox_accept('{old}', 'a=3')")).await;
+    rename(&app, old, new, "").await.unwrap();
+}
+
+#[tokio::test]
 async fn rename_refuses_a_name_or_a_group_that_is_not_free() {
     let app = own_client().await;
     let (old, new) = (&app.consumer, &new_name(&app));
@@ -135,7 +171,9 @@ async fn program_that_keeps_the_old_name_is_reported_until_that_is_retired() {
     let (old, new) = (&app.consumer, &new_name(&app));
     commit(&app, old, 2).await;
     rename(&app, old, new, "").await.unwrap();
-    app.database.execute(&format!("select inbox_accept('{old}', 'a=2')")).await;
+    // A Rust consumer of release 1.6.0 stores its ids without inbox_accept, which refuses the old name.
+    let insert = format!("insert into processed_outbox_ids select 0, '', inbox_event_uuid('a=2'), '{old}'");
+    app.database.execute(&insert).await;
 
     let report = brewctl(&app.database, "status").await.unwrap_err();
     assert!(report.contains(&format!("{old}: old name in use")), "{report}");

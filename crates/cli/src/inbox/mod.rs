@@ -57,9 +57,9 @@ pub(crate) enum Command {
     },
     /// Give a stopped consumer another name, with its ids, its offsets and its watch.
     ///
-    /// A group with the consumer's name gets the new name too. Refuses while the group has members, unless it is a paused
-    /// receiver, or while an event is waiting or dead-lettered. The same command finishes a killed run. Take a new backup
-    /// afterwards.
+    /// A group with the consumer's name gets the new name too. Refuses while the group has members, unless it is a
+    /// paused receiver, or while an event is waiting or dead-lettered. The same command finishes a killed run. Take a
+    /// new backup afterwards.
     Rename(rename::Args),
     /// Test that a consumer, in any language, applies each event exactly once.
     ///

@@ -6,7 +6,7 @@ use inbox::{
 };
 use tokio_postgres::Client;
 
-use super::{Rename, letters::LetterTopics};
+use super::{Rename, letters::LetterTopics, restore};
 use crate::{
     Error, Result,
     consumers::{
@@ -77,6 +77,9 @@ pub(super) async fn settled(
         return Err(Error::Invalid(format!(
             "{expired}; resolve that gap first, with `brewctl inbox status`"
         )));
+    }
+    if let Some(objection) = restore::objection(rename, client, profile).await? {
+        return Err(Error::Invalid(objection));
     }
 
     let awaiting = awaiting_replay(session).await?.unwrap_or_default();

@@ -42,7 +42,8 @@ pub(super) async fn check(
     let is_guessed = profile.kind == Kind::OwnClient && profile.watch.is_none() && rename.group.is_none();
     if is_guessed && profile.topics.is_empty() && !is_continued {
         return Err(Error::Invalid(format!(
-            "the group {old_name} has no offsets, so the consumer may be running in another; name its group with --group"
+            "the group {old_name} has no offsets, so the consumer may be running in another; name its group with \
+             --group"
         )));
     }
     if !session.query(HAS_USED_GROUP, &[(&new_name, Type::TEXT)]).await?.is_empty() {
@@ -93,12 +94,13 @@ pub(super) async fn copy_offsets(rename: &Rename<'_>, profile: &Profile) -> Resu
     }
     let committed = Group::new(kafka, new_name)?.commit_each(offsets).await;
     committed.context(format!(
-        "cannot give the group {new_name} its offsets; this login needs Read on that group and on its topics"
+        "cannot give the group {new_name} its offsets; this login needs Read on that group and on {}",
+        profile.topics.join(", ")
     ))
 }
 
 /// Includes the topics that the group reads without the inbox.
-async fn all_offsets(
+pub(super) async fn all_offsets(
     rename: &Rename<'_>,
     profile: &Profile,
     name: &str,

@@ -1,6 +1,6 @@
 //! Gives a consumer another name, with its ids, its offsets and its watch.
 //!
-//! 1. Check the rights, and that the consumer is stopped and has no open failure.
+//! 1. Check the rights, and that the consumer is stopped and has no open failure or unrepaired restore.
 //! 2. Commit an unfinished row in `inbox_renames`. Brew's consumers then consume under neither name.
 //! 3. Wait until the group is empty, and check for failures again.
 //! 4. If the group has the consumer's name, copy its offsets. Create the dead letter topics of the new name.
@@ -12,6 +12,7 @@
 mod checks;
 mod group;
 mod letters;
+mod restore;
 mod rows;
 
 use database::Decider;

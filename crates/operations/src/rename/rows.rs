@@ -37,7 +37,9 @@ const START: &str = "
     with replaced as (delete from inbox_renames where old_name = $1 and finished_at is null)
     insert into inbox_renames (old_name, new_name, consumer_group) values ($1, $2, $3) returning id";
 
-const FINISH: &str = "update inbox_renames set finished_at = now() where (old_name, id) = ($1, $2) and finished_at is null returning id";
+const FINISH: &str = "
+    update inbox_renames set finished_at = now()
+     where (old_name, id) = ($1, $2) and finished_at is null returning id";
 
 /// A console can store a row for a watch that has just been removed or renamed.
 const DELETE_STRAYS: &str = "
