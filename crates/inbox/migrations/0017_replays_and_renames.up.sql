@@ -106,6 +106,14 @@ declare
     path text := set_config('search_path', home || ', pg_temp', true);
     replay_ids bigint[];
 begin
+    -- An empty result for a misspelled name would look like a finished undo.
+    perform from inbox_replays r where r.consumer = inbox_awaiting_replay_in.consumer and r.finished_at is not null;
+    if not found then
+        raise exception using errcode = 'invalid_parameter_value',
+            message = format('inbox_awaiting_replay: the consumer %s has no finished replay', consumer),
+            hint = 'Check the name, and run `brewctl inbox replay` first.';
+    end if;
+
     -- A pruner may lack the right to delete from inbox_replayed. The events of a replay would then seem to await it
     -- again, once their ids are pruned. So ignore a replay that is older than a day and than every id.
     replay_ids := array(
@@ -156,6 +164,78 @@ return inbox_stop_reason_in(
 create or replace function inbox_awaiting_replay(consumer text) returns setof uuid language sql stable
 return inbox_awaiting_replay_in(
     (pg_identify_object('pg_proc'::regclass, 'inbox_awaiting_replay_in'::regproc, 0)).schema, consumer);
+
+-- The next two functions refuse a name that a rename has taken away, because the new name would apply the event again.
+-- Consumers treat SQLSTATE 55000 as an outage, not as a bad event. An inbox without renames runs no further query.
+create or replace function inbox_accept_in(home text, consumer text, event_id text) returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    renamed_to text;
+    path text := set_config('search_path', home || ', pg_temp', true);
+begin
+    if coalesce(consumer, '') = '' or coalesce(event_id, '') = '' then
+        raise exception using errcode = 'invalid_parameter_value', message = format(
+            'inbox_accept: %s must not be null or empty', case when consumer <> '' then 'event_id' else 'consumer' end);
+    end if;
+    if pg_relation_size(to_regclass('inbox_renames'), 'main') > 0 then
+        if has_function_privilege(to_regprocedure('inbox_stop_reason(text)'), 'execute') then
+            select new_name into renamed_to from inbox_stop_reason(consumer) where is_finished;
+        end if;
+        if renamed_to is not null then
+            raise exception using errcode = 'object_not_in_prerequisite_state', hint = 'Pass the new name.',
+                message = format('inbox_accept: the consumer %s was renamed to %s', consumer, renamed_to);
+        end if;
+    end if;
+
+    insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
+    values (0, '', inbox_event_uuid(inbox_accept_in.event_id), inbox_accept_in.consumer)
+        on conflict on constraint processed_outbox_ids_pkey do nothing;
+    return found;
+end
+$$;
+
+create or replace function inbox_accept_batch_in(home text, consumer text, event_ids text[]) returns setof text
+language plpgsql set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
+declare
+    new_uuids uuid[];
+    renamed_to text;
+    path text := set_config('search_path', home || ', pg_temp', true);
+begin
+    if coalesce(consumer, '') = '' or event_ids is null
+       or '' = any (event_ids) or array_position(event_ids, null) is not null then
+        raise exception using errcode = 'invalid_parameter_value',
+            message = 'inbox_accept_batch: consumer and event_ids must not be or contain null or an empty string';
+    end if;
+    if pg_relation_size(to_regclass('inbox_renames'), 'main') > 0 then
+        if has_function_privilege(to_regprocedure('inbox_stop_reason(text)'), 'execute') then
+            select new_name into renamed_to from inbox_stop_reason(consumer) where is_finished;
+        end if;
+        if renamed_to is not null then
+            raise exception using errcode = 'object_not_in_prerequisite_state', hint = 'Pass the new name.',
+                message = format('inbox_accept_batch: the consumer %s was renamed to %s', consumer, renamed_to);
+        end if;
+    end if;
+
+    -- Insert the ids in sorted order, so that two batches cannot deadlock.
+    with inserted as (
+        insert into processed_outbox_ids as p (outbox_id, source, event_id, consumer)
+        select 0, '', inbox_event_uuid(id) as uuid, inbox_accept_batch_in.consumer
+          from unnest(event_ids) as id order by uuid
+            on conflict on constraint processed_outbox_ids_pkey do nothing
+        returning p.event_id)
+    select array_agg(event_id) into new_uuids from inserted;
+
+    if cardinality(new_uuids) = cardinality(event_ids) then
+        return query select unnest(event_ids);
+    else
+        return query
+        select (array_agg(id order by position))[1]
+          from unnest(event_ids) with ordinality as given (id, position)
+         where inbox_event_uuid(id) in (select unnest(new_uuids))
+         group by inbox_event_uuid(id) order by min(position);
+    end if;
+end
+$$;
 
 -- Both pruners call this with the ids that they have just deleted in the form without an outbox id. Only one
 -- transaction can have deleted such a row, so two pruners never wait for each other here.

@@ -137,6 +137,39 @@ async fn stop_reason_follows_a_replay_a_rename_and_its_reversal() {
     assert_eq!((reason("c").await, reason("d").await), (None, renamed("d", "c")));
 }
 
+#[tokio::test]
+async fn accept_refuses_only_a_name_that_a_finished_rename_has_taken_away() {
+    let database = testkit::database(migrations()).await;
+    let client = with_grants(&database, "grant select, insert on processed_outbox_ids to ROLE").await;
+    let both = "select inbox_accept('c', '1'), inbox_accept_batch('c', '{2}')";
+    database.execute("insert into inbox_renames (old_name, new_name) values ('c', 'd')").await;
+    client.batch_execute(both).await.unwrap();
+
+    database.execute("update inbox_renames set finished_at = now()").await;
+    for call in ["select inbox_accept('c', '1')", "select inbox_accept_batch('c', '{3}')"] {
+        let error = client.batch_execute(call).await.unwrap_err();
+        let error = error.as_db_error().unwrap();
+        assert_eq!(error.code().code(), "55000");
+        assert!(error.message().ends_with("the consumer c was renamed to d"), "{error}");
+    }
+    assert_eq!(text(&client, "inbox_accept('d', '1')").await, "t");
+
+    database.execute("revoke execute on function inbox_stop_reason from public").await;
+    assert_eq!(text(&client, "inbox_accept('d', '2')").await, "t");
+    database.execute("drop table inbox_renames").await;
+    client.batch_execute(both).await.unwrap();
+}
+
+#[tokio::test]
+async fn awaiting_replay_refuses_a_consumer_without_a_finished_replay() {
+    let database = testkit::database(migrations()).await;
+    replay(&database, "other", "null", "{1}").await;
+    database.execute(UNFINISHED_REPLAY).await;
+
+    let error = database.client().await.batch_execute("select inbox_awaiting_replay('c')").await.unwrap_err();
+    assert!(error.as_db_error().unwrap().message().ends_with("c has no finished replay"), "{error:?}");
+}
+
 /// Two consumers replay the events 1 to 3. Then `c` applies two of them, and 30 days pass for the first one.
 async fn with_expired_replayed_id(database: &TestDatabase) {
     replay(database, "c", "null", "{1, 2, 3}").await;

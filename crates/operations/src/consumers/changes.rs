@@ -17,6 +17,11 @@ const FORMER_NAMES: &str = "
              order by id desc limit 1) earlier)
     select array(select distinct name from names where name <> $1) as names";
 
+/// The function raises an error for a consumer without a finished replay.
+const AWAITING_REPLAY: &str = "
+    select case when exists (select from inbox_replays where consumer = $1 and finished_at is not null)
+                then (select count(*) from inbox_awaiting_replay($1)) else 0 end as events";
+
 /// The names that the consumer has had before. Its older dead letters and audit entries are under these names.
 /// Returns none if this role may not read the renames.
 pub(crate) async fn former_names(session: Session<'_>) -> Result<Vec<String>> {
@@ -33,8 +38,17 @@ pub async fn awaiting_replay(session: Session<'_>) -> Result<Option<i64>> {
             return Ok(None);
         }
     }
-    let sql = "select count(*) as events from inbox_awaiting_replay($1)";
-    Ok(Some(session.query(sql, &[]).await?[0].try_get("events")?))
+    Ok(Some(session.query(AWAITING_REPLAY, &[]).await?[0].try_get("events")?))
+}
+
+/// The step that must precede a consumer's start while `awaiting` replayed events are not applied again.
+#[must_use]
+pub fn undo_advice(awaiting: Option<i64>) -> Option<String> {
+    let events = awaiting.filter(|events| *events > 0)?;
+    Some(format!(
+        "first undo the effects of the {events} replayed event(s) that the SQL function inbox_awaiting_replay lists, \
+         unless you have done so or the handler overwrites them"
+    ))
 }
 
 /// How the operator's commands show a [`StopReason`] of a consumer that the inbox knows.

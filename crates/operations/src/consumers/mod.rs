@@ -12,7 +12,7 @@ mod results;
 pub(crate) mod statuses;
 
 pub use access::open_migrated;
-pub use changes::{Stop, awaiting_replay};
+pub use changes::{Stop, awaiting_replay, undo_advice};
 pub use control::{Control, control_consumer, control_in_database, describe_pause, retire_topic};
 pub use decide::{WaitingSelection, decide_waiting, unserved_topics};
 pub use group::{GroupState, SimilarGroup};
