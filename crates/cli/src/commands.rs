@@ -2,7 +2,10 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
+use clap::{
+    CommandFactory, FromArgMatches, Parser, Subcommand,
+    error::{ContextKind, ErrorKind},
+};
 use clap_complete::Shell;
 use local_dev::{dev, interrupt::Interrupt, local, profile::state_root};
 use telemetry::output::note;
@@ -115,6 +118,12 @@ fn parse() -> Args {
     matches.and_then(|matches| Args::from_arg_matches(&matches)).unwrap_or_else(|error| {
         if error.kind() == ErrorKind::MissingRequiredArgument {
             mention_dev_variables();
+        }
+        let unknown = error.get(ContextKind::InvalidSubcommand);
+        if unknown.is_some_and(|name| name.to_string() == "replay")
+            && error.kind() == ErrorKind::InvalidSubcommand
+        {
+            note("hint: `brewctl inbox replay` makes a consumer apply old events again");
         }
         error.exit()
     })

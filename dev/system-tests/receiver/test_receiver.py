@@ -144,7 +144,7 @@ def test_success_without_an_id_in_the_inbox_parks_the_event(app: Application) ->
     assert (app.waiting(), app.dead_letters()) == (2, [])
     assert app.requests[-1].headers["ce-id"] in receiver.log_file.read_text()
     advice = admin_page(receiver, "/readyz")
-    assert "undo nothing" in advice
+    assert "undo nothing" in advice and f"inbox redrive --all --of {app.name}`" in advice
     assert advice.index("stop every receiver") < advice.index("at least twice, so undo all its effects")
     app.apply(app.requests[-1])
     app.await_applied(3)

@@ -159,13 +159,11 @@ fn check_waiting(status: &ConsumerStatus, name: &str) -> anyhow::Result<Passed> 
     let waiting =
         format!("{} event(s) wait, the oldest for {} s", status.waiting(), status.oldest_age_ms / 1000);
 
-    ensure!(
-        !status.is_paused,
-        problem("an operator has paused delivery", format!("brewctl inbox resume --of {name}"))
-    );
+    // That command also shows whether a replay's undo must precede the resume.
+    ensure!(!status.is_paused, problem("an operator has paused delivery", inspect));
     ensure!(
         without_proof == 0,
-        problem(format!("{without_proof} event(s) lack proof"), report::NO_PROOF.advice)
+        problem(format!("{without_proof} event(s) lack proof"), report::NO_PROOF.advice_for(name))
     );
     ensure!(parked == 0, problem(format!("{parked} event(s) are parked"), inspect));
     ensure!(

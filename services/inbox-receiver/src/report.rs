@@ -33,6 +33,13 @@ pub(crate) struct Reason {
     pub(crate) advice: &'static str,
 }
 
+impl Reason {
+    /// The advice, with the consumer's name in its command.
+    pub(crate) fn advice_for(&self, consumer: &str) -> String {
+        self.advice.replace("--of NAME", &format!("--of {consumer}"))
+    }
+}
+
 const UNAVAILABLE: Reason = Reason { label: "unavailable", advice: "the handler is down or overloaded" };
 const FAILING: Reason = Reason {
     label: "failing",
@@ -48,7 +55,7 @@ pub(crate) const NO_PROOF: Reason = Reason {
         consumer's name and ce-id, in this database and schema; if the receiver has the wrong name or inbox, \
         correct that and undo nothing; otherwise stop every receiver, and then fix the handler; each stuck event \
         was posted at least twice, so undo all its effects if its id is still not in the inbox; \
-        then start the receivers, and run `brewctl inbox redrive --all`",
+        then start the receivers, and run `brewctl inbox redrive --all --of NAME`",
 };
 const DEAD_LETTER: Reason =
     Reason { label: "dead_letter", advice: "a dead letter cannot be written; check its topic and the ACLs" };
@@ -172,7 +179,8 @@ impl Reporter {
         let outage = handler.is_down().then(|| format!("{}: {}", UNAVAILABLE.advice, handler.refusal));
         self.set_problem(UNAVAILABLE.label, outage.as_deref());
         for (reason, applies) in [(NO_PROOF, status.without_proof > 0), (FULL, full_partitions > 0)] {
-            self.set_problem(reason.label, applies.then_some(reason.advice));
+            let advice = applies.then(|| reason.advice_for(&self.settings.consumer));
+            self.set_problem(reason.label, advice.as_deref());
         }
     }
 
@@ -182,7 +190,7 @@ impl Reporter {
                 .record(keys as f64, &self.labels("reason", reason.label));
         }
         if keys > 0 && self.logged.insert(reason.label) {
-            tracing::error!("{}", reason.advice);
+            tracing::error!("{}", reason.advice_for(&self.settings.consumer));
         }
     }
 

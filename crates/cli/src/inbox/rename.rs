@@ -54,6 +54,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(renamed) => describe(&rename, renamed).iter().for_each(|text| print(text)),
         None => print(&format!("{old_name} was already renamed to {new_name}.")),
     }
+    note("Events from before the rename can no longer be replayed.");
     if *dry_run {
         return Ok(ExitCode::SUCCESS);
     }

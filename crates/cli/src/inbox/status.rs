@@ -13,7 +13,7 @@ use inbox::{
 };
 use operations::{
     Database, Pool,
-    consumers::{GroupState, Stop, awaiting_replay, describe_pause},
+    consumers::{GroupState, Stop, awaiting_replay, describe_pause, undo_advice},
     dead_letters::ExpiredLetters,
     failures::{Cause, Failure, waiting_failures},
     outstanding::NO_PROOF_ADVICE,
@@ -191,7 +191,7 @@ async fn explain(
 
     show_state(&report, pause.as_deref());
     match &group {
-        Ok(group) => show_group(group),
+        Ok(group) => show_group(group, report.awaiting_replay > Some(0)),
         Err(error) => field("group", &format!("unknown: {error:#}")),
     }
     show_inbox(&report, &advice.options);
@@ -203,6 +203,11 @@ async fn explain(
     if let Some(Stop { purpose, command, .. }) = &report.stop {
         offer(purpose, command);
     } else {
+        let is_idle =
+            status.is_paused || group.as_ref().is_ok_and(|group| group.description.members.is_empty());
+        if is_idle && let Some(undo) = undo_advice(report.awaiting_replay) {
+            note(format_args!("Before you resume or start the consumer, {undo}."));
+        }
         advice.on_status(status);
         watch.iter().for_each(|watch| advice.on_watch(watch, status));
         group.iter().for_each(|group| advice.on_group(group, status, watch));
@@ -224,8 +229,13 @@ fn show_state(Report { consumer, status, watch, stop, .. }: &Report, pause: Opti
     status.receiver_problem.iter().for_each(|problem| field("not ready", problem));
 }
 
-fn show_group(GroupState { name, description, lags, expired, has_offsets, .. }: &GroupState) {
-    field("group", &format!("{name}{}", if *has_offsets { "" } else { ", which has no offsets" }));
+fn show_group(
+    GroupState { name, description, lags, expired, has_offsets, .. }: &GroupState,
+    is_replaying: bool,
+) {
+    // A replay from the first record sets the offsets to 0, which counts as none.
+    let remark = if *has_offsets || is_replaying { "" } else { ", which has no offsets" };
+    field("group", &format!("{name}{remark}"));
     field("members", &[description.members.len().to_string(), description.members.join(", ")].join("  "));
     lags.iter().for_each(|(topic, lag)| field("lag", &format!("{lag} in {topic}")));
     if *expired > 0 {

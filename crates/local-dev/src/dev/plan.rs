@@ -84,7 +84,8 @@ impl Plan {
         for consumer in self.consumers() {
             ensure!(
                 listed.contains(consumer),
-                "the consumer {consumer} has no database; add it to one, as in --database {}:{},{consumer}",
+                "the consumer {consumer} has no database; add it to one, as in --database {}:{},{consumer}, or \
+                 put it in place of its old name after a rename",
                 first.database,
                 first.consumers.join(",")
             );

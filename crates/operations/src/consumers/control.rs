@@ -5,7 +5,10 @@ use inbox::{Parameters, Session, gaps::merge_gaps, status::consumer_status, watc
 use messaging::{KafkaOptions, group::Group};
 use tokio_postgres::types::Type;
 
-use super::{access::can_read, changes::former_names, names::consumer_names, open_migrated};
+use super::{
+    access::can_read, awaiting_replay, changes::former_names, names::consumer_names, open_migrated,
+    undo_advice,
+};
 use crate::{Database, Error, Result, dead_letters::ExpiredLetters};
 
 const GROUPS: &str = "select $1 as name union select consumer_group from inbox_offsets where consumer = $1";
@@ -140,6 +143,13 @@ pub async fn control_in_database(
             Err(format!("{consumer} is not registered; only inbox-receiver can be paused"))
         }
         Control::Pause => Ok(format!("{consumer} delivers no events until it is resumed.")),
+        Control::Resume
+            if dry_run
+                && status.is_paused
+                && let Some(undo) = undo_advice(awaiting_replay(session).await?) =>
+        {
+            Ok(format!("{consumer} delivers events again, so {undo}."))
+        }
         Control::Resume => Ok(format!("{consumer} delivers events again.")),
         Control::AcceptGap if gaps.is_empty() => Err(format!("{consumer} has recorded no gap")),
         Control::AcceptGap => Ok(format!("{consumer} no longer reports this loss: {gaps}.")),

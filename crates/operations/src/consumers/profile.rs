@@ -105,7 +105,7 @@ impl Profile {
         let remedy = match self.kind {
             Kind::Receiver { is_paused: true } => return Ok(None),
             Kind::Receiver { is_paused: false } => {
-                format!("pause {consumer} with `brewctl inbox pause`, or stop it")
+                format!("pause {consumer} with `brewctl inbox pause --of {consumer}`, or stop it")
             }
             Kind::Library | Kind::OwnClient => format!("stop {consumer}, and wait for its session timeout"),
         };

@@ -28,9 +28,10 @@ use crate::{
     consumers::{
         Stop,
         access::require_migrated,
-        consumer_statuses,
+        awaiting_replay, consumer_statuses,
         group::group_offsets,
         names::{ConsumerNames, consumer_names},
+        undo_advice,
     },
     dead_letters::{Queue, Subscription, consumed_topics},
     failures,
@@ -227,8 +228,14 @@ impl<'a> Outstanding<'a> {
             return Ok(obstacles);
         };
         if status.is_paused && (!obstacles.is_empty() || status.waiting() > 0) {
-            obstacles =
-                vec![Obstacle::lasting(format!("{name}: is paused; run `brewctl inbox resume{options}`"))];
+            let client = self.pool.take(database).await?;
+            let undo = undo_advice(awaiting_replay(Session::new(&client, name)).await?);
+            self.pool.give_back(database, client);
+
+            let undo = undo.map_or_default(|undo| format!("{undo}; then "));
+            obstacles = vec![Obstacle::lasting(format!(
+                "{name}: is paused; {undo}run `brewctl inbox resume{options}`"
+            ))];
         }
         obstacles.extend(status.gaps.iter().map(|gap| Obstacle::of_gap(consumer, gap)));
         if status.waiting() > 0 {

@@ -92,6 +92,10 @@ impl Scan {
             let look_back = reader.extend_over_lag(client, topic, look_back).await?;
             reader.read(number, &look_back, &range.from, "earlier records").await?;
         }
+
+        for key in reader.unseen_keys {
+            (replay.progress)(&format!("warning: --key {} selects no event", String::from_utf8_lossy(key)));
+        }
         Ok(reader.scan)
     }
 }
@@ -101,6 +105,8 @@ struct Reader<'a> {
     range: &'a Range,
     matching: Matching,
     keys: HashSet<&'a [u8]>,
+    /// The keys without a selected record in the range so far.
+    unseen_keys: BTreeSet<&'a [u8]>,
     discards: Discards,
     holds: HashSet<Place>,
     scan: Scan,
@@ -131,8 +137,9 @@ impl<'a> Reader<'a> {
             without_id: BTreeMap::new(),
         };
         let keys = request.keys.iter().map(String::as_bytes).collect();
+        let unseen_keys = request.keys.iter().map(String::as_bytes).collect();
         let discards = Discards::read(session, &replay.topics).await?;
-        Ok(Self { replay, range, matching, keys, discards, holds, scan })
+        Ok(Self { replay, range, matching, keys, unseen_keys, discards, holds, scan })
     }
 
     /// Returns a time before which no selected event among these records was published. It is at most `--since`.
@@ -174,6 +181,14 @@ impl<'a> Reader<'a> {
     fn add(&mut self, topic: usize, record: &Received) -> Result<()> {
         let first_place = record.first_place();
         let is_selected = self.is_selected(record);
+        let is_in_range = record.offset >= self.range.from.get(&record.topic, record.partition);
+        if is_selected
+            && is_in_range
+            && let Some(key) = record.nullable_key()
+        {
+            self.unseen_keys.remove(key);
+        }
+
         let discarded_at = self.discards.times(record);
         if !discarded_at.is_empty() {
             self.scan.discarded_records.insert(inbox::discarded::record_id(
@@ -186,7 +201,6 @@ impl<'a> Reader<'a> {
         let ids = Vec::from_iter(self.matching.ids(record));
         let needs_no_id = self.matching.ignores(record) || self.holds.contains(&first_place);
         let Some(&id) = ids.first() else {
-            let is_in_range = record.offset >= self.range.from.get(&record.topic, record.partition);
             if is_in_range && discarded_at.is_empty() && !needs_no_id {
                 *self.scan.without_id.entry(topic).or_default() += 1;
             }
