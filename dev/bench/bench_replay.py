@@ -57,6 +57,7 @@ def measure(logs: Path, events: int) -> Replay:
         print(f"  {f'{events} events, preparation':34} {events / seconds:6.0f}/s {peak:3.0f} MB in {seconds:.1f} s")
 
         app.sql("truncate ratings_seen restart identity")
+        app.run(f"brew inbox resume --of {app.name}")
         processes["receiver"].start()
         rate = observe(app, Case(f"{events} events, replayed", "all", events=events), processes).rate
     return Replay(seconds, peak, events / first_rate, events / rate)

@@ -125,6 +125,7 @@ def test_killed_rename_and_replay(site: Site, receiver: Process) -> None:
     replay = f"brewctl inbox replay --since {since:%Y-%m-%dT%H:%M:%SZ} --why test {options}"
     site.shell.try_run(f"FAILPOINTS=replay-rewound=return {replay}")
     site.accept(site.follow("unfinished-change", "a replay has not finished"), "inbox replay")
+    site.shell.run(f"brewctl inbox resume {options}")
 
     wait = f"brewctl outbox wait {site.shell.selection}"
     assert "has not finished reading" in site.shell.try_run(f"{wait} --timeout 1s").stderr

@@ -337,11 +337,14 @@ async fn replay_refuses_what_it_cannot_do_correctly() {
         ("--topic other", "does not read other"),
         ("--group other", "has no offsets"),
         (&until, "must be later"),
+        (until.trim_end_matches(" --out-of-order"), "omit --until"),
+        ("--key nobody", "warning: --key nobody selects no event"),
+        ("--key nobody", format!("selecting the records from {} on", timeline.time(15)).as_str()),
     ] {
         let output = timeline.replay(15, options).await.unwrap_err();
         assert!(output.contains(error), "{output}");
     }
-    let unknown = brewctl(database, "inbox replay --of nobody --since 1h --why test").await.unwrap_err();
+    let unknown = brewctl(database, "inbox replay --of nobody --since 1h --dry-run").await.unwrap_err();
     assert!(unknown.contains("no consumer"), "{unknown}");
 
     let rename = format!("insert into inbox_renames (old_name, new_name) values ('old', '{consumer}')");
@@ -356,6 +359,58 @@ async fn replay_refuses_what_it_cannot_do_correctly() {
 
     database.execute("create table restore_check ()").await;
     assert!(timeline.replay(15, "--dry-run").await.unwrap_err().contains("shop"));
+}
+
+#[tokio::test]
+async fn replay_takes_an_age_only_in_a_dry_run() {
+    let timeline = Timeline::with_two_keys().await;
+    let Application { consumer, database, .. } = &timeline.app;
+    let line = format!("inbox replay --of {consumer} --since 15m --why test");
+    assert!(brewctl(database, &line).await.unwrap_err().contains("an age would select"));
+    assert_eq!(counts(&brewctl(database, &format!("{line} --dry-run")).await.unwrap())[0], 2);
+}
+
+#[tokio::test]
+async fn replay_that_is_stuck_can_be_abandoned_and_a_finished_one_pauses_its_receiver() {
+    let timeline = Timeline::with_two_keys().await;
+    let Application { topic, consumer, database, .. } = &timeline.app;
+    let killed = format!(
+        "insert into inbox_consumers values ('{consumer}', array['{topic}']);
+         insert into inbox_replays (consumer, arguments) values ('{consumer}', '--since {}');
+         insert into dead_letter_waits values ('{consumer}', '{topic}', 'b', 0, 6)",
+        timeline.time(15)
+    );
+    database.execute(&killed).await;
+    assert!(timeline.replay(15, "").await.unwrap_err().contains("--abandon"));
+
+    brewctl(database, &format!("inbox replay --of {consumer} --abandon --why test")).await.unwrap();
+    assert_eq!(timeline.state().await, (vec![GroupOffset::Reset(6)], 6, 0));
+
+    timeline.replay(15, "--key a").await.unwrap();
+    assert_eq!(database.number("select count(*) from inbox_consumers where is_paused").await, 1);
+    assert_eq!(database.number("select count(*) from inbox_decisions where action = 'pause'").await, 1);
+}
+
+#[tokio::test]
+async fn replay_neither_repeats_a_concurrent_run_nor_undoes_its_rewind() {
+    let timeline = Timeline::with_two_keys().await;
+    let Application { topic, consumer, database, .. } = &timeline.app;
+    let other = database.client().await;
+    let finish = format!(
+        "begin; select pg_advisory_xact_lock(hashtextextended('{consumer}', 'inbox_replays'::regclass::oid::bigint));
+         insert into inbox_replays (consumer, arguments, finished_at) values ('{consumer}', '--since {}', now())",
+        timeline.time(15)
+    );
+    other.batch_execute(&finish).await.unwrap();
+
+    let (output, ()) = tokio::join!(timeline.replay(15, ""), async {
+        database.until_blocked(1).await;
+        timeline.commit(&[4]).await;
+        other.batch_execute("commit").await.unwrap();
+    });
+    assert!(output.unwrap().contains("already done"));
+    assert_eq!(timeline.offsets(topic).await, [GroupOffset::Reset(4)]);
+    timeline.assert_awaiting(&[]).await;
 }
 
 #[tokio::test]
@@ -414,6 +469,9 @@ async fn replay_of_a_receiver_keeps_discarded_events_and_records_discarded() {
     app.handler.set_behaviour(|_| Behaviour::Apply);
     brewctl(&app.database, "inbox pause").await.unwrap();
     assert_eq!(counts(&timeline.replay(5, "").await.unwrap()), [3, 0, 2, 0, 0]);
+    let undo = "first undo the effects of the 3 replayed event(s)";
+    let preview = brewctl(&app.database, "inbox resume --dry-run").await.unwrap();
+    assert!(preview.contains(undo), "{preview}");
     app.database.execute("delete from effects").await;
     brewctl(&app.database, "inbox resume").await.unwrap();
     app.until_settled(8).await;
@@ -445,7 +503,7 @@ async fn replay_of_a_rust_consumer_does_not_dead_letter_a_discarded_record_again
     brewctl(&database, "dlq discard --all --why test").await.unwrap();
     assert_eq!(publish_and_consume("array['20']").await, 0);
 
-    let replay = "inbox replay --of adder --since 5m --follow-ups skip --why test";
+    let replay = "inbox replay --of adder --since 2020-01-01T00:00:00Z --follow-ups skip --why test";
     assert_eq!(counts(&brewctl(&database, replay).await.unwrap()), [2, 0, 1, 0, 0]);
     database.execute("delete from amounts").await;
     assert_eq!(publish_and_consume("array['300']").await, 0);

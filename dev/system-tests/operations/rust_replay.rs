@@ -53,7 +53,7 @@ async fn rust_consumer_corrects_its_follow_ups_in_a_replay_and_survives_a_rename
     award(name, 100).await.unwrap();
     assert_eq!(counts().await, [3, 3, 3]);
 
-    let replay = format!("inbox replay --of {name} --since 1h --why bug");
+    let replay = format!("inbox replay --of {name} --since 2020-01-01T00:00:00Z --why bug");
     brewctl(&database, &format!("{replay} --key bob --follow-ups skip")).await.unwrap();
     award(name, 10).await.unwrap();
     assert_eq!(counts().await, [4, 3, 3]);

@@ -2,6 +2,7 @@
 
 use std::{process::ExitCode, time::SystemTime};
 
+use anyhow::{Context, ensure};
 use operations::{
     replay::{self, Counts, FollowUps, Outcome, Report, Request},
     timestamp,
@@ -19,10 +20,10 @@ pub(crate) struct Args {
     /// The consumer's name in the inbox.
     #[arg(long, value_name = "NAME")]
     of: String,
-    /// Replay the records from this time on: 2026-03-01T12:00:00Z, or an age. This is the time of publishing. The dry
-    /// run counts the older events that the consumer applied after it.
-    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
-    since: SystemTime,
+    /// Replay the records from this time on: 2026-03-01T12:00:00Z, or an age in a dry run. This is the time of
+    /// publishing. The dry run counts the older events that the consumer applied after it.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, required_unless_present = "abandon")]
+    since: Option<GivenTime>,
     /// Replay only this topic. Can be repeated.
     #[arg(long)]
     topic: Vec<String>,
@@ -30,8 +31,8 @@ pub(crate) struct Args {
     #[arg(long)]
     key: Vec<String>,
     /// Leave out the records from this time on. Old events then take effect after their keys' newer ones.
-    #[arg(long, value_name = "TIME", value_parser = timestamp::parse, requires = "out_of_order")]
-    until: Option<SystemTime>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<GivenTime>,
     /// Accept that a key's events may take effect in another order.
     #[arg(long)]
     out_of_order: bool,
@@ -53,6 +54,9 @@ pub(crate) struct Args {
     /// Replay what Kafka has, although it may have deleted records from after --since.
     #[arg(long)]
     even_if_expired: bool,
+    /// Give up an unfinished replay, so that the consumer can run again. It then applies no event twice.
+    #[arg(long, conflicts_with_all = ["since", "dry_run"])]
+    abandon: bool,
     /// Count the events, list what would refuse the replay, and change nothing. The consumer can keep running.
     #[arg(long)]
     dry_run: bool,
@@ -62,14 +66,31 @@ pub(crate) struct Args {
     databases: Selector,
 }
 
+#[derive(Clone, Copy)]
+struct GivenTime {
+    time: SystemTime,
+    is_age: bool,
+}
+
+fn parse_time(text: &str) -> Result<GivenTime, &'static str> {
+    // Kafka's timestamps have milliseconds, and so have the stored arguments.
+    let time = timestamp::parse(&timestamp::format(timestamp::parse(text)?))?;
+    Ok(GivenTime { time, is_age: humantime::parse_duration(text).is_ok() })
+}
+
 impl Args {
-    fn request(&self) -> Request {
-        // Kafka's timestamps have milliseconds, and so have the stored arguments.
-        let truncate = |time| timestamp::parse(&timestamp::format(time)).unwrap_or(time);
-        Request {
+    fn request(&self) -> anyhow::Result<Request> {
+        let since = self.since.context("--since is required")?;
+        ensure!(
+            self.dry_run || !(since.is_age || self.until.is_some_and(|until| until.is_age)),
+            "an age would select other events if this command runs again; pass a time, or add --dry-run, which \
+             prints the command with one"
+        );
+
+        Ok(Request {
             consumer: self.of.clone(),
-            since: truncate(self.since),
-            until: self.until.map(truncate),
+            since: since.time,
+            until: self.until.map(|until| until.time),
             topics: self.topic.iter().cloned().collect(),
             keys: self.key.iter().cloned().collect(),
             out_of_order: self.out_of_order,
@@ -79,27 +100,39 @@ impl Args {
             ignored_types: self.ignore_type.clone(),
             again: self.again,
             even_if_expired: self.even_if_expired,
-        }
+        })
     }
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     runtime::fault::arm_from_env()?;
     args.attribution.require_reason(args.dry_run)?;
-    let request = args.request();
     let database = args.databases.inbox(Some(&args.of)).await?;
+    if args.abandon {
+        announce_change(&database.url);
+        let effect = match replay::abandon(&database, &args.of, args.attribution.decider()).await? {
+            true => "no longer waits for a replay",
+            false => "has no unfinished replay",
+        };
+        line(printable(&format!("{} {effect}.", args.of)));
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let request = args.request()?;
     let kafka = args.databases.target.kafka_of(&database)?;
     let options = args.databases.advisor().await.for_consumer(&args.of, &database);
     let progress = |text: &str| note(printable(text));
+    note(format_args!("selecting the records from {} on", timestamp::format(request.since)));
 
     if args.dry_run {
         let report = replay::dry_run(&database, &kafka, &request, &progress).await?;
         show(&report, &request);
         report.objections.iter().for_each(|text| line(printable(&format!("would refuse: {text}"))));
-        if report.objections.is_empty() {
-            let command = format!("brewctl inbox replay{options} {} --why REASON", request.all_arguments());
-            offer("replay these events", &command);
-        }
+        let purpose = match report.objections.is_empty() {
+            true => "replay these events",
+            false => "replay these events once the refusals are resolved",
+        };
+        offer(purpose, &format!("brewctl inbox replay{options} {} --why REASON", request.all_arguments()));
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -108,6 +141,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Outcome::AlreadyDone(time) => {
             let time = timestamp::format(time);
             line(format_args!("This replay is already done, since {time}. Pass --again to repeat it."));
+            note("A receiver stays paused after a replay, until you run `brewctl inbox resume`.");
         }
         Outcome::Replayed(report) => {
             show(&report, &request);

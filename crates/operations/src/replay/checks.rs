@@ -14,6 +14,7 @@ use super::{FollowUps, Replay, Request, row::History};
 use crate::{
     Error, Result,
     consumers::{
+        access::is_receiver,
         preconditions::{failures_objection, read_failure, require_rights},
         profile::{Kind, Profile},
     },
@@ -67,6 +68,9 @@ const RECREATED: &str = "
 
 pub(super) async fn postgres_rights(session: Session<'_>) -> Result<()> {
     require_rights(session.client, RIGHTS).await?;
+    if is_receiver(session).await? {
+        require_rights(session.client, &[("inbox_consumers", "update")]).await?;
+    }
     if watches::find(session).await?.is_some() {
         require_rights(session.client, WATCH_RIGHTS).await?;
     }
@@ -151,7 +155,8 @@ async fn follow_ups(request: &Request, client: &Client) -> Result<Option<String>
     let objection = match request.follow_ups {
         None if outboxes.try_get("has_outbox")? => {
             "this database has an outbox; pass --follow-ups skip if the next service must not apply the replayed \
-             events' follow-ups again, or --follow-ups new if it must"
+             events' follow-ups again, or --follow-ups new if it must; with new, it must replace the first value, \
+             not add to it"
         }
         Some(FollowUps::New) if !outboxes.try_get::<_, bool>("has_salts")? => {
             "--follow-ups new needs an outbox in the inbox's schema that has all migrations; see `brewctl migrate`"

@@ -39,11 +39,16 @@ use crate::{
 use range::Range;
 pub use report::{Counts, Report};
 pub use request::{FollowUps, Request};
-use row::{History, Unfinished};
+use row::{History, Start, Unfinished};
 use scan::Scan;
 use selection::Selection;
 
 const RUN_AGAIN: &str = "the replay is unfinished; run the same command again";
+const STILL_UNFINISHED: &str = "a replay is unfinished, so the consumer delivers nothing, not even a redrive; to give \
+                                that replay up, run `brewctl inbox replay` with only --of, --abandon and --why";
+
+const PAUSE: &str =
+    "update inbox_consumers set is_paused = true where consumer = $1 and not is_paused returning 1";
 
 /// Every query looks rows up by an index, whatever the statistics say.
 const PLANS: &str = "
@@ -105,14 +110,21 @@ pub async fn replay(
     }
 
     let replay = Replay::new(&client, database, kafka, request, progress).await?;
-    refuse(checks::objections(&replay, &client, &history).await?)?;
+    let mut objections = checks::objections(&replay, &client, &history).await?;
+    if history.has_unfinished && !objections.is_empty() {
+        objections.push(STILL_UNFINISHED.to_owned());
+    }
+    refuse(objections)?;
     if !replay.profile.has_members().await? {
-        Range::survey(&replay, &client).await?.check_commit_right(&replay).await?;
+        replay.check_commit_right(&mut client).await?;
     }
     fail::fail_point!("replay-checked", |_| std::process::abort());
 
     // 2. Stop the consumer.
-    let row = Unfinished::start(&mut client, request).await?;
+    let row = match Unfinished::start(&mut client, request).await? {
+        Start::Begun(row) => row,
+        Start::AlreadyDone(finished_at) => return Ok(Outcome::AlreadyDone(finished_at)),
+    };
     fail::fail_point!("replay-started", |_| std::process::abort());
 
     match replay.finish(&mut client, &row, &history, decider).await {
@@ -122,15 +134,35 @@ pub async fn replay(
         }
         Err(Failure::BeforeRewind(error)) => match row.withdraw(&mut client, request).await {
             Ok(true) => Err(error),
-            Ok(false) | Err(_) => Err(error).context("a replay is still unfinished, so the consumer waits"),
+            Ok(false) | Err(_) => Err(error).context(STILL_UNFINISHED),
         },
         Err(Failure::AfterRewind(error)) => Err(error).context(RUN_AGAIN),
     }
 }
 
+/// Removes the consumer's unfinished replay, and returns whether it had one. Such a replay has deleted no id.
+pub async fn abandon(database: &Database, consumer: &str, decider: Decider<'_>) -> Result<bool> {
+    let mut client = open_inbox(database).await?;
+    let tx = begin_change(&mut client).await?;
+    let session = Session::new(tx.client(), consumer);
+    lock_consumer(session).await?;
+    let Some(arguments) = row::remove_unfinished(session).await? else { return Ok(false) };
+
+    audit(session, "abandon-replay", &arguments, decider).await?;
+    tx.commit().await?;
+    Ok(true)
+}
+
 async fn open(database: &Database, request: &Request) -> Result<Client> {
     let client = open_inbox(database).await?;
     refuse_shop(&client, "replay").await?;
+    if request.until.is_some() && !request.out_of_order {
+        return Err(Error::Invalid(
+            "omit --until to replay to the present, in order; with it, old events follow newer ones, so pass \
+             --out-of-order to accept that"
+                .to_owned(),
+        ));
+    }
     if request.until.is_some_and(|until| until <= request.since) {
         return Err(Error::Invalid("--until must be later than --since".to_owned()));
     }
@@ -190,6 +222,18 @@ impl<'a> Replay<'a> {
         self.profile.kind == Kind::OwnClient
     }
 
+    fn is_receiver(&self) -> bool {
+        matches!(self.profile.kind, Kind::Receiver { .. })
+    }
+
+    /// Without the lock, this could commit old offsets over another run's rewind.
+    async fn check_commit_right(&self, client: &mut Client) -> Result<()> {
+        let tx = begin_change(client).await?;
+        lock_consumer(self.session(tx.client())).await?;
+        Range::survey(self, tx.client()).await?.check_commit_right(self).await?;
+        Ok(tx.rollback().await?)
+    }
+
     async fn read_range(&self, client: &mut Client) -> Result<(Range, Scan)> {
         let range = Range::survey(self, client).await?;
         let scan = Scan::read(self, client, &range).await?;
@@ -206,7 +250,7 @@ impl<'a> Replay<'a> {
         if self.profile.has_members().await? {
             (self.progress)(&format!("waiting until the group {} is empty", self.profile.group_name));
             self.profile.wait_until_empty().await?;
-            Range::survey(self, client).await?.check_commit_right(self).await?;
+            self.check_commit_right(client).await?;
         }
         // The last requests of a paused receiver may have failed.
         refuse(Vec::from_iter(checks::failures(self, client).await?))?;
@@ -240,6 +284,10 @@ impl<'a> Replay<'a> {
             fail::fail_point!("replay-deleted", |_| std::process::abort());
 
             range.check_unchanged(self).await?;
+            // A receiver that waits for the replay must not deliver before the operator has undone the old effects.
+            if self.is_receiver() && !session.query(PAUSE, &[]).await?.is_empty() {
+                audit(session, "pause", "", decider).await?;
+            }
             let events = selection.counts().replayed;
             row.finish(session, self.request, events).await?;
             audit(session, "replay", &format!("{events} event(s), {}", self.request.arguments()), decider)

@@ -48,7 +48,7 @@ pub struct Report {
     pub group: String,
     /// The topics that the group reads again. A topic without a replayed event keeps its offsets.
     pub topics: Vec<String>,
-    /// Whether the consumer is a paused receiver.
+    /// Whether the consumer is a receiver, which a replay leaves paused.
     pub is_paused: bool,
     /// Why the replay would be refused. Only a dry run has any.
     pub objections: Vec<String>,

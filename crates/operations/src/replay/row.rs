@@ -65,6 +65,18 @@ impl History {
     }
 }
 
+/// Deletes the consumer's unfinished row, and returns its arguments.
+pub(super) async fn remove_unfinished(session: Session<'_>) -> Result<Option<String>> {
+    let sql = "delete from inbox_replays where consumer = $1 and finished_at is null returning arguments";
+    Ok(session.query(sql, &[]).await?.first().map(|row| row.try_get("arguments")).transpose()?)
+}
+
+/// The result of [`Unfinished::start`].
+pub(super) enum Start {
+    Begun(Unfinished),
+    AlreadyDone(SystemTime),
+}
+
 /// The consumer's one unfinished row. It may be of an earlier run, whose arguments stay until this run finishes.
 pub(super) struct Unfinished {
     pub(super) id: i64,
@@ -72,12 +84,17 @@ pub(super) struct Unfinished {
 }
 
 impl Unfinished {
-    pub(super) async fn start(client: &mut Client, request: &Request) -> Result<Self> {
+    pub(super) async fn start(client: &mut Client, request: &Request) -> Result<Start> {
         let tx = begin_change(client).await?;
         let session = Session::new(tx.client(), &request.consumer);
         lock_consumer(session).await?;
         if !session.query(IS_RENAMING, &[]).await?.is_empty() {
             return Err(Error::Invalid(format!("a rename of {} has begun meanwhile", request.consumer)));
+        }
+
+        // A concurrent run may have finished since the checks.
+        if let Some(finished_at) = History::read(tx.client(), request).await?.repeated_replay() {
+            return Ok(Start::AlreadyDone(finished_at));
         }
 
         let mut rows = session.query(FIND, &[]).await?;
@@ -86,7 +103,7 @@ impl Unfinished {
             rows = session.query(INSERT, &[(&request.arguments().as_bytes(), Type::BYTEA)]).await?;
         }
         tx.commit().await?;
-        Ok(Self { id: rows[0].try_get("id")?, is_new })
+        Ok(Start::Begun(Self { id: rows[0].try_get("id")?, is_new }))
     }
 
     /// Fails if a concurrent run has finished or withdrawn the row.

@@ -17,7 +17,7 @@ use super::{
     row::History,
     scan::{EventCopy, Move, PROGRESS_INTERVAL, Scan},
 };
-use crate::{Result, consumers::profile::Kind};
+use crate::Result;
 
 /// The events that one statement looks up or deletes.
 const BATCH_EVENTS: usize = 10_000;
@@ -181,7 +181,7 @@ impl Selection {
             earlier_since: times.into_iter().min(),
             group: replay.profile.group_name.clone(),
             topics: self.0.keys().filter(|topic| self.rewinds(topic)).cloned().collect(),
-            is_paused: replay.profile.kind == Kind::Receiver { is_paused: true },
+            is_paused: replay.is_receiver(),
             objections: Vec::new(),
         }
     }
