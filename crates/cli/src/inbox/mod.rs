@@ -41,7 +41,9 @@ pub(crate) enum Command {
     ///
     /// Stop the consumer first, or pause a receiver. Afterwards, undo the old effects, and start or resume it. No other
     /// consumer sees the replay. If the command is interrupted, run it again.
-    #[command(after_help = "Example: brewctl inbox replay --of loyalty --since 2026-03-01T00:00:00Z --dry-run")]
+    #[command(
+        after_help = "Example: brewctl inbox replay --of loyalty --since 2026-03-01T00:00:00Z --dry-run"
+    )]
     Replay(replay::Args),
     /// Accept that records were lost unread, or could not be checked, so that the gap is no longer reported.
     AcceptGap(change::Change),
