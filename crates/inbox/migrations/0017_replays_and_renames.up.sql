@@ -318,7 +318,7 @@ begin
         select 'public'
          union
         select acl.grantee::regrole::text from pg_proc, aclexplode(proacl) acl
-         where pronamespace = inbox_schema()::regnamespace and proname ~ '^inbox_|^outbox_(schedule_)?follow_up$'
+         where pronamespace = inbox_schema()::regnamespace and proname ~ '^inbox_|^outbox_(schedule_|)follow_up$'
            and acl.grantee not in (0, proowner)
     loop
         execute format('grant execute on function inbox_is_replay, inbox_follow_up_salt, inbox_stop_reason, '

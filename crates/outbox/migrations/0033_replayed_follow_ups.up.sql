@@ -112,7 +112,7 @@ begin
         select 'public'
          union
         select acl.grantee::regrole::text from pg_proc, aclexplode(proacl) acl
-         where pronamespace = outbox_schema()::regnamespace and proname ~ '^outbox_(schedule_)?follow_up$'
+         where pronamespace = outbox_schema()::regnamespace and proname ~ '^outbox_(schedule_|)follow_up$'
            and acl.grantee not in (0, proowner)
     loop
         execute format('grant execute on function outbox_follow_up_salt_in, outbox_number_follow_up_in, '

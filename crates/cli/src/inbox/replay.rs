@@ -141,7 +141,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Outcome::AlreadyDone(time) => {
             let time = timestamp::format(time);
             line(format_args!("This replay is already done, since {time}. Pass --again to repeat it."));
-            note("A receiver stays paused after a replay, until you run `brewctl inbox resume`.");
+            offer("see whether its events still wait", &format!("brewctl inbox status{options}"));
         }
         Outcome::Replayed(report) => {
             show(&report, &request);

@@ -1,4 +1,4 @@
-//! Finds the events that a restore has undone. Applied again under a new name, they would give their follow-ups new ids.
+//! Finds the events that a restore has undone. Under a new name, their follow-ups would get new ids.
 
 use messaging::{Offsets, group::GroupOffset};
 use tokio_postgres::{Client, types::Type};
